@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use criterion::Criterion;
 use quorate::acl::User;
-use quorate::command::{by_name, permits, reading, resolve};
+use quorate::command::{by_name, permits, resolve, rule_options};
 use quorate::config::Config;
 use quorate::resp::{Args, Decoder};
 use quorate::slot::slot_of;
@@ -33,7 +33,7 @@ pub fn measure(criterion: &mut Criterion) {
     group.finish();
 
     let mut group = criterion.benchmark_group("command/permits");
-    let reading = reading(&Config::default());
+    let reading = rule_options(&Config::default());
     let request = request(&[b"GET", b"shop:basket:000000012345"]);
     let mut decoder = Decoder::default();
     decoder.decode(&request).expect("the request is whole");

@@ -34,10 +34,10 @@ fn scattered(count: usize) -> impl FnMut() -> usize {
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("keyspace");
     for (name, count) in COUNTS {
-        let (mut keyspace, mut outlet) = (Keyspace::new(1), ChangeSink::default());
+        let (mut keyspace, mut sink) = (Keyspace::new(1), ChangeSink::default());
         let database = keyspace.db_mut(0);
         for number in 0..count {
-            WriteHandle::new(database, &mut outlet, 0, NOW_MS, 1)
+            WriteHandle::new(database, &mut sink, 0, NOW_MS, 1)
                 .set_string(&key(number), &[b'v'; 32]);
         }
         let mut next = scattered(count);
@@ -62,15 +62,15 @@ pub fn measure(criterion: &mut Criterion) {
         });
         group.bench_function(format!("set, {name}"), |bencher| {
             bencher.iter(|| {
-                let mut gate = WriteHandle::new(database, &mut outlet, 0, NOW_MS, 2);
-                gate.set_string(&key(next()), &[b'w'; 32]);
+                let mut handle = WriteHandle::new(database, &mut sink, 0, NOW_MS, 2);
+                handle.set_string(&key(next()), &[b'w'; 32]);
             });
         });
         group.bench_function(format!("set and remove, {name}"), |bencher| {
             bencher.iter(|| {
-                let mut gate = WriteHandle::new(database, &mut outlet, 0, NOW_MS, 2);
-                gate.set_string(b"another", &[b'w'; 32]);
-                black_box(gate.remove(b"another"))
+                let mut handle = WriteHandle::new(database, &mut sink, 0, NOW_MS, 2);
+                handle.set_string(b"another", &[b'w'; 32]);
+                black_box(handle.remove(b"another"))
             });
         });
     }

@@ -23,18 +23,18 @@ fn appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duratio
             let (log, _) = opened.expect("the log opens");
             // The first one since the log was opened also notes on disk what it promises.
             ring.drive(append_all(&*log, 1, payload, sync)).await;
-            let took = ring.drive(append_all(&*log, count, payload, sync)).await;
+            let elapsed = ring.drive(append_all(&*log, count, payload, sync)).await;
             let closed = ring.drive(log.close()).await;
             closed.expect("the log closes");
             drop(log);
-            took
+            elapsed
         })
 }
 
 async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> Duration {
     let first = log.last().map_or(1, |last| last.index + 1);
-    let mut took = Duration::ZERO;
-    let mut begun = Instant::now();
+    let mut elapsed = Duration::ZERO;
+    let mut started = Instant::now();
     for index in first..first + count {
         let position = Position {
             term: 1,
@@ -48,20 +48,20 @@ async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> D
             payload: payload.clone(),
         };
         let (done, appended) = oneshot::channel();
-        let tell = move |result| {
+        let notify = move |result| {
             // The receiver waits below; it cannot be gone.
             let _ = done.send(result);
         };
-        log.append(vec![record], Box::new(tell));
+        log.append(vec![record], Box::new(notify));
         let appended = appended.await.expect("the log answers");
         appended.expect("the disk takes it");
         if index % PURGE_EVERY == 0 {
-            took += begun.elapsed();
+            elapsed += started.elapsed();
             log.purge(position).await.expect("the log is purged");
-            begun = Instant::now();
+            started = Instant::now();
         }
     }
-    took + begun.elapsed()
+    elapsed + started.elapsed()
 }
 
 pub fn measure(criterion: &mut Criterion) {

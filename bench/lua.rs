@@ -7,9 +7,9 @@ use quorate::lua::{Input, Limits, Server, run};
 use quorate::resp::{Args, Error, Protocol, Reply};
 
 /// Answers at once: its commands cost nothing.
-struct Idle;
+struct NoopServer;
 
-impl Server for Idle {
+impl Server for NoopServer {
     fn call(&mut self, _: Args<'_>, _: Protocol) -> Reply<'static> {
         Reply::Ok
     }
@@ -48,7 +48,7 @@ pub fn measure(criterion: &mut Criterion) {
         ),
     ] {
         group.bench_function(name, |bencher| {
-            bencher.iter(|| run(name, script.as_bytes(), black_box(&input), &mut Idle));
+            bencher.iter(|| run(name, script.as_bytes(), black_box(&input), &mut NoopServer));
         });
     }
     group.finish();

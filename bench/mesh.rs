@@ -6,7 +6,7 @@ use criterion::Criterion;
 use quorate::rt::mesh::{Mesh, mesh};
 use quorate::rt::{self, Backend, Doorbell, Ring, Runtime};
 
-const LONGEST: Duration = Duration::from_secs(1);
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Ends the other core.
 const STOP: u64 = u64::MAX;
@@ -25,8 +25,8 @@ async fn receive(mesh: &mut Mesh<u64>, ring: &Ring, sleeps: bool) -> u64 {
             rt::yield_now().await;
             continue;
         }
-        let (mut nothing, has_mail) = (Vec::new(), || mesh.has_mail());
-        let rested = ring.rest(&mut nothing, false, LONGEST, has_mail);
+        let (mut completions, has_mail) = (Vec::new(), || mesh.has_messages());
+        let rested = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, has_mail);
         rested.await.expect("the ring works");
     }
 }
@@ -51,28 +51,28 @@ fn round_trips(count: u64, sleeps: bool) -> Duration {
         .map(|_| Doorbell::new().expect("an eventfd is to be had"))
         .collect();
     let mut ends = mesh::<u64>(&doorbells);
-    let (there, mut here) = (ends.pop().expect("two ends"), ends.pop().expect("two ends"));
+    let (remote, mut local) = (ends.pop().expect("two ends"), ends.pop().expect("two ends"));
     let bells = doorbells.clone();
-    let thread = std::thread::spawn(move || echo(there, bells[1].clone(), sleeps));
-    let took = runtime(doorbells[0].clone()).run(async move |ring| {
+    let thread = std::thread::spawn(move || echo(remote, bells[1].clone(), sleeps));
+    let elapsed = runtime(doorbells[0].clone()).run(async move |ring| {
         // The first one waits for the other core to come up.
-        let mut begun = Instant::now();
+        let mut started = Instant::now();
         for message in 0..=count {
-            here.send(1, message);
-            here.flush();
-            receive(&mut here, &ring, sleeps).await;
+            local.send(1, message);
+            local.flush();
+            receive(&mut local, &ring, sleeps).await;
             if message == 0 {
-                begun = Instant::now();
+                started = Instant::now();
             }
         }
-        let took = begun.elapsed();
-        here.send(1, STOP);
-        here.flush();
-        receive(&mut here, &ring, sleeps).await;
-        took
+        let elapsed = started.elapsed();
+        local.send(1, STOP);
+        local.flush();
+        receive(&mut local, &ring, sleeps).await;
+        elapsed
     });
     thread.join().expect("the other core ends");
-    took
+    elapsed
 }
 
 pub fn measure(criterion: &mut Criterion) {

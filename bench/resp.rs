@@ -8,7 +8,7 @@ use quorate::resp::{Decoded, Decoder, Protocol, Reply, encode};
 use crate::request;
 
 /// Requests of one pipeline.
-const DEEP: usize = 16;
+const PIPELINE_DEPTH: usize = 16;
 
 pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("resp/decode");
@@ -17,9 +17,9 @@ pub fn measure(criterion: &mut Criterion) {
         ("set", request(&[b"SET", b"key:000000012345", &[b'v'; 32]])),
         ("inline", b"GET key:000000012345\r\n".to_vec()),
     ];
-    group.throughput(Throughput::Elements(DEEP as u64));
+    group.throughput(Throughput::Elements(PIPELINE_DEPTH as u64));
     for (name, one) in &requests {
-        let pipeline = one.repeat(DEEP);
+        let pipeline = one.repeat(PIPELINE_DEPTH);
         let mut decoder = Decoder::default();
         group.bench_function(*name, |bencher| {
             bencher.iter(|| {

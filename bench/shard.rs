@@ -8,20 +8,20 @@ use quorate::command::{Listener, Spec, by_name, mutation};
 use quorate::keyspace::OrderSlice;
 use quorate::metrics::{CoreMetrics, Timing, short_bytes_max};
 use quorate::resp::{Args, Protocol, Reply};
-use quorate::shard::{Caller, Delivery, Host, Local, Part, Shard, ShardMessage, WaiterId};
+use quorate::shard::{BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMessage, WaiterId};
 use quorate::slot::slot_of;
 use quorate::value::Digest;
 
 /// Takes replies as a connection would, and counts as a core does.
 #[derive(Default)]
-struct Desk {
+struct BenchHost {
     out: Vec<u8>,
     metrics: CoreMetrics,
 }
 
-impl Listener for Desk {}
+impl Listener for BenchHost {}
 
-impl Host for Desk {
+impl Host for BenchHost {
     fn reply(&mut self, _origin: usize, _item: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         write(&mut self.out);
     }
@@ -30,7 +30,7 @@ impl Host for Desk {
 
     fn digested(&mut self, _index: u64, _slice: OrderSlice, _digest: Digest, _us: u64) {}
 
-    fn is_turn_over(&self) -> bool {
+    fn should_yield(&self) -> bool {
         false
     }
 
@@ -39,7 +39,7 @@ impl Host for Desk {
             .time(spec.is_short(args, short_bytes_max(10_000)))
     }
 
-    fn ran(
+    fn record_command(
         &mut self,
         spec: &Spec,
         _args: Args<'_>,
@@ -47,16 +47,16 @@ impl Host for Desk {
         timing: Timing,
         _reply: &Reply<'_>,
     ) {
-        self.metrics.ran(spec.id, timing, None);
+        self.metrics.record_call(spec.id, timing, None);
     }
 
-    fn waits(&mut self, _origin: usize, _item: &Caller, _waiter: WaiterId, _ends: bool) -> bool {
+    fn blocked(&mut self, _origin: usize, _item: &Caller, _waiter: WaiterId, _ends: bool) -> bool {
         false
     }
 
-    fn wrote(&mut self, _origin: usize, _item: &Caller, _index: u64) {}
+    fn served_at(&mut self, _origin: usize, _item: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _asked: (usize, u64), _did: bool) {}
+    fn unblocked(&mut self, _requester: (usize, u64), _was_blocked: bool) {}
 }
 
 fn delivery(count: usize) -> Arc<Delivery> {
@@ -78,9 +78,9 @@ fn delivery(count: usize) -> Arc<Delivery> {
     }
     let part = Part::new(
         0..payload.len(),
-        Some(Arc::new(Local {
+        Some(Arc::new(BatchOrigin {
             callers,
-            ..Local::default()
+            ..BatchOrigin::default()
         })),
     );
     Arc::new(Delivery {
@@ -100,14 +100,14 @@ pub fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("shard/apply");
     for count in [64, 1024] {
         let delivery = delivery(count);
-        let (mut shard, mut desk) = (Shard::new(0, 1, 1), Desk::default());
+        let (mut shard, mut host) = (Shard::new(0, 1, 1), BenchHost::default());
         group.throughput(Throughput::Elements(count as u64));
         group.bench_function(format!("{count} SETs"), |bencher| {
             bencher.iter(|| {
-                desk.out.clear();
+                host.out.clear();
                 shard.deliver(delivery.clone());
-                shard.run(&mut desk);
-                black_box(desk.out.len())
+                shard.run(&mut host);
+                black_box(host.out.len())
             });
         });
         assert_eq!(shard.fault(), None);

@@ -40,8 +40,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let keys: Vec<String> = (0..KEYS)
         .map(|number| format!("key:{number:012}"))
         .collect();
-    for some in keys.chunks(1000) {
-        let sets = some.iter().map(|key| node.execute(["SET", key, VALUE]));
+    for chunk in keys.chunks(1000) {
+        let sets = chunk.iter().map(|key| node.execute(["SET", key, VALUE]));
         block_on(join_all(sets))
             .into_iter()
             .collect::<Result<Vec<_>, _>>()?;
@@ -82,9 +82,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-struct Parked(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Parked {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -92,7 +92,7 @@ impl Wake for Parked {
 
 /// Waits for a future on this thread, which sleeps meanwhile.
 fn block_on<F: Future>(future: F) -> F::Output {
-    let waker = Waker::from(Arc::new(Parked(std::thread::current())));
+    let waker = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -120,11 +120,11 @@ fn pin(cpu: usize) {
 
 /// Calls `work` for the window's time. How many things it did a second.
 fn rate(mut work: impl FnMut(usize) -> usize) -> f64 {
-    let (begun, mut done) = (Instant::now(), 0);
-    while begun.elapsed() < WINDOW {
+    let (started, mut done) = (Instant::now(), 0);
+    while started.elapsed() < WINDOW {
         done += work(done);
     }
-    done as f64 / begun.elapsed().as_secs_f64()
+    done as f64 / started.elapsed().as_secs_f64()
 }
 
 impl Bench {
@@ -137,8 +137,8 @@ impl Bench {
         pin(cpu);
         let rate = rate(|done| {
             let get = self.node.execute(["GET", self.key(done)]);
-            let got = block_on(get.at(Consistency::Stale));
-            usize::from(got.is_ok())
+            let reply = block_on(get.at(Consistency::Stale));
+            usize::from(reply.is_ok())
         });
         pin(1);
         rate
@@ -161,11 +161,11 @@ impl Bench {
                     }
                 }
             });
-            let answers = block_on(join_all(batches));
-            answers
+            let replies = block_on(join_all(batches));
+            replies
                 .iter()
                 .flatten()
-                .filter(|answer| answer.is_ok())
+                .filter(|reply| reply.is_ok())
                 .count()
         })
     }
@@ -187,10 +187,10 @@ impl Bench {
             "32",
         ];
         let more = ["-r", "100000", "--csv", "-p", &port, "-t", command];
-        let ran = Command::new("taskset").args(words).args(more).output();
-        let said = ran.map(|ran| String::from_utf8_lossy(&ran.stdout).into_owned());
-        let said = said.unwrap_or_default();
-        let line = said.lines().last().unwrap_or_default();
+        let output = Command::new("taskset").args(words).args(more).output();
+        let stdout = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+        let stdout = stdout.unwrap_or_default();
+        let line = stdout.lines().last().unwrap_or_default();
         let rate = line.split(',').nth(1).unwrap_or_default();
         rate.trim_matches('"').parse().unwrap_or(0.0)
     }

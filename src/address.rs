@@ -72,21 +72,21 @@ impl FromStr for NodeAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong =
+        let invalid =
             || format!("invalid node address '{text}': expected host:port or host:port@peerport");
         let (client, peer_port) = match text.split_once('@') {
-            Some((client, peer)) => (client, Some(peer.parse().map_err(|_| wrong())?)),
+            Some((client, peer)) => (client, Some(peer.parse().map_err(|_| invalid())?)),
             None => (text, None),
         };
-        let (host, port) = client.rsplit_once(':').ok_or_else(wrong)?;
-        let port = port.parse().map_err(|_| wrong())?;
+        let (host, port) = client.rsplit_once(':').ok_or_else(invalid)?;
+        let port = port.parse().map_err(|_| invalid())?;
         let host = match host.strip_prefix('[') {
-            Some(rest) => rest.strip_suffix(']').ok_or_else(wrong)?,
-            None if host.contains(':') => return Err(wrong()),
+            Some(rest) => rest.strip_suffix(']').ok_or_else(invalid)?,
+            None if host.contains(':') => return Err(invalid()),
             None => host,
         };
         if host.is_empty() || port == 0 || peer_port == Some(0) {
-            return Err(wrong());
+            return Err(invalid());
         }
         let host = host.to_string();
         match peer_port {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn addresses_round_trip() {
         for text in [
             "127.0.0.1:6379",
             "node-1.example:7000",
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_node_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for text in [
             "",
             ":1",

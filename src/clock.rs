@@ -9,7 +9,7 @@ pub fn now_ms() -> u64 {
 }
 
 /// A moment as people write it, of milliseconds since the Unix epoch: `2026-12-24 14:03:11 UTC`.
-pub fn written(ms: u64) -> String {
+pub fn format_utc(ms: u64) -> String {
     // SAFETY: gmtime_r(3) reads the number and fills the plain structure; zeros are a value of it.
     let time = unsafe {
         let mut time: libc::tm = std::mem::zeroed();
@@ -33,7 +33,7 @@ pub fn describe_skew(skew_ms: i64) -> String {
 
 /// Milliseconds on a clock that is never set: for how long something takes, or has waited. Begins
 /// anywhere, so it means nothing to another machine.
-pub fn steady_ms() -> u64 {
+pub fn monotonic_ms() -> u64 {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
@@ -43,12 +43,12 @@ pub fn steady_ms() -> u64 {
     time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
-/// What something usually takes, now that it took `took`: a moving average over some eight times.
-/// `before` is zero where it is the first.
-pub fn usual(before: Duration, took: Duration) -> Duration {
-    match before.is_zero() {
-        true => took,
-        false => (before * 7 + took) / 8,
+/// What something usually takes, now that it took `sample`: a moving average over some eight times.
+/// `average` is zero where it is the first.
+pub fn moving_average(average: Duration, sample: Duration) -> Duration {
+    match average.is_zero() {
+        true => sample,
+        false => (average * 7 + sample) / 8,
     }
 }
 
@@ -64,9 +64,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_written_for_people() {
-        assert_eq!(written(0), "1970-01-01 00:00:00 UTC");
-        assert_eq!(written(951_782_399_999), "2000-02-28 23:59:59 UTC");
-        assert_eq!(written(1_798_121_003_000), "2026-12-24 14:03:23 UTC");
+    fn format_utc_prints_date_and_time() {
+        assert_eq!(format_utc(0), "1970-01-01 00:00:00 UTC");
+        assert_eq!(format_utc(951_782_399_999), "2000-02-28 23:59:59 UTC");
+        assert_eq!(format_utc(1_798_121_003_000), "2026-12-24 14:03:23 UTC");
     }
 }

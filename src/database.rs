@@ -37,10 +37,10 @@ pub fn open(
     };
     guarded(path, || {
         if is_missing(path).map_err(|error| Fatal::io("reading", path, error))? {
-            let draft = draft(path);
-            clear(&draft).map_err(|error| Fatal::io("removing", &draft, error))?;
-            drop(open(&draft)?);
-            publish(&draft, path).map_err(|error| Fatal::io("making", path, error))?;
+            let temp = temp_path(path);
+            clear(&temp).map_err(|error| Fatal::io("removing", &temp, error))?;
+            drop(open(&temp)?);
+            publish(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
         } else {
             // A write that failed was not acknowledged, and fjall truncates what is left of it.
             disk::drop_cache(path, &mut || Ok(()))
@@ -86,7 +86,7 @@ pub fn reopen_error(error: Fatal) -> io::Error {
 pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
     let guarded = Guarded {
         path: path.to_owned(),
-        said: String::new(),
+        message: String::new(),
     };
     let outer = GUARDED.replace(Some(guarded));
     let result = catch_unwind(AssertUnwindSafe(work));
@@ -94,8 +94,8 @@ pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Resul
     match (result, guarded) {
         (Ok(result), _) => result,
         (Err(panic), Some(mut guarded)) => {
-            if guarded.said.is_empty() {
-                guarded.said = said(&*panic).to_owned();
+            if guarded.message.is_empty() {
+                guarded.message = panic_message(&*panic).to_owned();
             }
             Err(guarded.fatal())
         }
@@ -132,19 +132,19 @@ thread_local! {
 struct Guarded {
     path: PathBuf,
     /// Empty before a panic.
-    said: String,
+    message: String,
 }
 
 impl Guarded {
     fn fatal(&self) -> Fatal {
         Fatal::Corrupt {
-            what: format!("the database in {}: {}", self.path.display(), self.said),
+            what: format!("the database in {}: {}", self.path.display(), self.message),
         }
     }
 }
 
 /// What a panic said.
-fn said(payload: &dyn Any) -> &str {
+fn panic_message(payload: &dyn Any) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     let owned = payload.downcast_ref::<String>().map(String::as_str);
     text.or(owned).unwrap_or("the storage engine panicked")
@@ -155,31 +155,31 @@ fn said(payload: &dyn Any) -> &str {
 pub fn quiet_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let told = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let kept = GUARDED.try_with(|guarded| {
+            let recorded = GUARDED.try_with(|guarded| {
                 let mut guarded = guarded.borrow_mut();
-                guarded.as_mut().map(|guarded| keep(guarded, panic))
+                guarded.as_mut().map(|guarded| record_panic(guarded, panic))
             });
-            if !matches!(kept, Ok(Some(()))) {
-                told(panic);
+            if !matches!(recorded, Ok(Some(()))) {
+                previous_hook(panic);
             }
         }));
     });
 }
 
-fn keep(guarded: &mut Guarded, panic: &PanicHookInfo<'_>) {
-    if !guarded.said.is_empty() {
+fn record_panic(guarded: &mut Guarded, panic: &PanicHookInfo<'_>) {
+    if !guarded.message.is_empty() {
         // fjall 3.1.13 unwraps a lock that its first panic poisoned, while it unwinds: Rust is
         // about to abort. The user is told what was damaged instead.
         eprintln!("quorate: {}", guarded.fatal());
         // SAFETY: ends the process; nothing of it runs on.
         unsafe { libc::_exit(1) };
     }
-    let what = said(panic.payload());
-    guarded.said = match panic.location() {
-        Some(at) => format!("{what} ({}:{})", at.file(), at.line()),
-        None => what.to_owned(),
+    let message = panic_message(panic.payload());
+    guarded.message = match panic.location() {
+        Some(at) => format!("{message} ({}:{})", at.file(), at.line()),
+        None => message.to_owned(),
     };
 }
 
@@ -193,14 +193,14 @@ fn is_missing(path: &Path) -> io::Result<bool> {
 }
 
 /// Where a database is made before it gets its name.
-fn draft(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     path.with_file_name(name)
 }
 
-fn clear(draft: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(draft) {
+fn clear(temp: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(temp) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -219,11 +219,11 @@ fn sync_all(directory: &Path) -> io::Result<()> {
 }
 
 /// Gives a complete database its name.
-fn publish(draft: &Path, path: &Path) -> io::Result<()> {
+fn publish(temp: &Path, path: &Path) -> io::Result<()> {
     // What fjall leaves to the page cache at its end.
-    sync_all(draft)?;
+    sync_all(temp)?;
     // Over an empty directory, or none.
-    fs::rename(draft, path)?;
+    fs::rename(temp, path)?;
     let parent = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty());
@@ -237,12 +237,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_killed_while_it_is_made_is_made_again() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("rows");
+    fn an_interrupted_creation_is_restarted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows");
         // As fjall leaves it before it writes its version.
-        fs::create_dir_all(draft(&path)).unwrap();
-        fs::write(draft(&path).join("version"), b"").unwrap();
+        fs::create_dir_all(temp_path(&path)).unwrap();
+        fs::write(temp_path(&path).join("version"), b"").unwrap();
         let database = open(&path, |builder| builder).unwrap();
         let rows = database
             .keyspace("rows", KeyspaceCreateOptions::default)
@@ -254,13 +254,13 @@ mod tests {
             .keyspace("rows", KeyspaceCreateOptions::default)
             .unwrap();
         assert_eq!(rows.get("a").unwrap().as_deref(), Some(&b"b"[..]));
-        assert!(!draft(&path).exists());
+        assert!(!temp_path(&path).exists());
     }
 
     #[test]
-    fn an_emptied_marker_is_damage() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("rows");
+    fn an_empty_version_marker_is_corruption() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows");
         drop(open(&path, |builder| builder).unwrap());
         fs::write(path.join("version"), b"").unwrap();
         let Err(error) = open(&path, |builder| builder) else {
@@ -270,10 +270,10 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_the_engine_is_damage() {
+    fn a_storage_engine_panic_is_reported_as_corruption() {
         let fail = || -> String {
-            let answer: Result<(), Fatal> = guarded(Path::new("/data"), || panic!("level count"));
-            answer.unwrap_err().to_string()
+            let result: Result<(), Fatal> = guarded(Path::new("/data"), || panic!("level count"));
+            result.unwrap_err().to_string()
         };
         assert!(fail().starts_with("data corruption: the database in /data: level count"));
         quiet_panics();

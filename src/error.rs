@@ -40,7 +40,7 @@ pub enum Unavailable {
     /// The log can no longer be written (text says why). Nothing is acknowledged from here on.
     Poisoned(String),
     /// The disk is full, and the log waits for room (text says what the disk says). Nothing was done.
-    NoRoom(String),
+    DiskFull(String),
     /// The node has not caught up with what was written while it was away. Nothing was done.
     Loading,
     /// The node is a witness. Nothing was done.
@@ -70,9 +70,9 @@ impl fmt::Display for Unavailable {
                 "NOREPLICAS a voter is unreachable and durability 'all' requires every voter; nothing was written",
             ),
             Unavailable::Stopping => f.write_str("SHUTDOWN the node is stopping"),
-            Unavailable::NoRoom(why) => write!(
+            Unavailable::DiskFull(reason) => write!(
                 f,
-                "MISCONF disk full on this node; it resumes when space is available: {why}"
+                "MISCONF disk full on this node; it resumes when space is available: {reason}"
             ),
             Unavailable::Loading => f.write_str("LOADING Redis is loading the dataset in memory"),
             Unavailable::Witness => {
@@ -81,10 +81,10 @@ impl fmt::Display for Unavailable {
             Unavailable::Uncertain => {
                 f.write_str("UNCERTAIN the write may or may not have been applied")
             }
-            Unavailable::Poisoned(why) => {
+            Unavailable::Poisoned(reason) => {
                 write!(
                     f,
-                    "MISCONF the log cannot be written, writes are refused: {why}"
+                    "MISCONF the log cannot be written, writes are refused: {reason}"
                 )
             }
         }

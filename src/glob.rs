@@ -10,11 +10,11 @@ const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes that a comparison looks at again, for each byte of the text. What stands between two `*`
 /// must have more elements than this for a text to reach it, and the text must repeat itself.
-const AGAIN_MAX: usize = 64;
+const BACKTRACK_FACTOR_MAX: usize = 64;
 
 /// Why a pattern cannot be compared: an error's text, code word included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Refused(pub &'static str);
+pub struct PatternError(pub &'static str);
 
 /// A pattern made ready to be compared with many texts.
 #[derive(Debug, Clone)]
@@ -41,36 +41,36 @@ impl Pattern {
     /// Prepares a pattern; `fold_case` ignores ASCII case. O(bytes).
     ///
     /// # Errors
-    /// [`Refused`] where it is longer than 1 MiB.
-    pub fn new(pattern: &[u8], fold_case: bool) -> Result<Pattern, Refused> {
+    /// [`PatternError`] where it is longer than 1 MiB.
+    pub fn new(pattern: &[u8], fold_case: bool) -> Result<Pattern, PatternError> {
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(Refused("ERR the pattern is longer than 1 MiB"));
+            return Err(PatternError("ERR the pattern is longer than 1 MiB"));
         }
-        let mut prepared = Pattern {
+        let mut compiled = Pattern {
             elements: Vec::new(),
             classes: Vec::new(),
             fold_case,
         };
         let mut rest = pattern;
-        while let [first, behind @ ..] = rest {
-            let (element, behind) = match (first, behind) {
-                (b'*', _) => (Element::Any, behind),
-                (b'?', _) => (Element::One, behind),
+        while let [first, after @ ..] = rest {
+            let (element, after) = match (first, after) {
+                (b'*', _) => (Element::Any, after),
+                (b'?', _) => (Element::One, after),
                 (b'[', _) => {
-                    let (set, behind) = prepared.class(behind);
-                    prepared.classes.push(set);
-                    (Element::Class(prepared.classes.len() as u32 - 1), behind)
+                    let (set, after) = compiled.class(after);
+                    compiled.classes.push(set);
+                    (Element::Class(compiled.classes.len() as u32 - 1), after)
                 }
-                (b'\\', [escaped, behind @ ..]) => (Element::Byte(prepared.fold(*escaped)), behind),
-                (literal, _) => (Element::Byte(prepared.fold(*literal)), behind),
+                (b'\\', [escaped, after @ ..]) => (Element::Byte(compiled.fold(*escaped)), after),
+                (literal, _) => (Element::Byte(compiled.fold(*literal)), after),
             };
             // Several stars in a row are one.
-            if element != Element::Any || prepared.elements.last() != Some(&Element::Any) {
-                prepared.elements.push(element);
+            if element != Element::Any || compiled.elements.last() != Some(&Element::Any) {
+                compiled.elements.push(element);
             }
-            rest = behind;
+            rest = after;
         }
-        Ok(prepared)
+        Ok(compiled)
     }
 
     /// The bytes that every text begins with which matches.
@@ -100,39 +100,39 @@ impl Pattern {
         };
         let is_negated = rest.first() == Some(&b'^');
         rest = &rest[is_negated as usize..];
-        let behind = loop {
+        let after = loop {
             rest = match rest {
                 [] => break rest,
-                [b']', behind @ ..] => break behind,
-                [b'\\', escaped, behind @ ..] => {
+                [b']', after @ ..] => break after,
+                [b'\\', escaped, after @ ..] => {
                     add(self.fold(*escaped), self.fold(*escaped));
-                    behind
+                    after
                 }
-                [low, b'-', high, behind @ ..] => {
+                [low, b'-', high, after @ ..] => {
                     add(self.fold(*low.min(high)), self.fold(*low.max(high)));
-                    behind
+                    after
                 }
-                [literal, behind @ ..] => {
+                [literal, after @ ..] => {
                     add(self.fold(*literal), self.fold(*literal));
-                    behind
+                    after
                 }
             };
         };
         if is_negated {
             set = set.map(|bits| !bits);
         }
-        (set, behind)
+        (set, after)
     }
 
     #[inline]
-    fn takes(&self, element: Element, byte: u8) -> bool {
+    fn matches_byte(&self, element: Element, byte: u8) -> bool {
         let byte = self.fold(byte);
         match element {
             Element::Any => false,
             Element::One => true,
-            Element::Byte(own) => own == byte,
-            Element::Class(place) => {
-                let set = &self.classes[place as usize];
+            Element::Byte(literal) => literal == byte,
+            Element::Class(index) => {
+                let set = &self.classes[index as usize];
                 set[byte as usize / 64] >> (byte % 64) & 1 == 1
             }
         }
@@ -145,44 +145,44 @@ impl Pattern {
     /// tries.
     ///
     /// # Errors
-    /// [`Refused`] where that does not do. No text of up to 128 bytes comes to it, and no pattern with
+    /// [`PatternError`] where that does not do. No text of up to 128 bytes comes to it, and no pattern with
     /// at most 64 bytes and classes between two `*`.
-    pub fn matches(&self, text: &[u8]) -> Result<bool, Refused> {
-        let (mut at, mut place) = (0, 0);
+    pub fn matches(&self, text: &[u8]) -> Result<bool, PatternError> {
+        let (mut at, mut index) = (0, 0);
         // Where to go on after the last star: the pattern behind it, the text it would swallow next.
         let mut retry: Option<(usize, usize)> = None;
-        let mut again = 0;
+        let mut rescanned = 0;
         loop {
-            match (self.elements.get(at), text.get(place)) {
+            match (self.elements.get(at), text.get(index)) {
                 (Some(Element::Any), _) => {
                     at += 1;
                     if at == self.elements.len() {
                         return Ok(true);
                     }
-                    retry = Some((at, place));
+                    retry = Some((at, index));
                     continue;
                 }
                 (None, None) => return Ok(true),
-                (Some(element), Some(byte)) if self.takes(*element, *byte) => {
+                (Some(element), Some(byte)) if self.matches_byte(*element, *byte) => {
                     at += 1;
-                    place += 1;
+                    index += 1;
                     continue;
                 }
                 // Whatever a star would swallow besides, the rest of the text is too short.
                 (_, None) => return Ok(false),
                 _ => {}
             }
-            let Some((behind, swallowed)) = retry else {
+            let Some((after, star_end)) = retry else {
                 return Ok(false);
             };
-            again += place - swallowed;
-            if again > AGAIN_MAX * text.len() {
-                return Err(Refused(
+            rescanned += index - star_end;
+            if rescanned > BACKTRACK_FACTOR_MAX * text.len() {
+                return Err(PatternError(
                     "ERR the pattern takes too long to compare: use fewer characters between two *",
                 ));
             }
-            (at, place) = (behind, swallowed + 1);
-            retry = Some((behind, place));
+            (at, index) = (after, star_end + 1);
+            retry = Some((after, index));
         }
     }
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn wildcards_classes_and_escapes_match() {
         for (pattern, text, expected) in [
             ("*", "", true),
             ("*", "anything", true),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_matches_begins_with_the_prefix() {
+    fn prefix_ends_at_the_first_wildcard() {
         for (pattern, prefix) in [
             ("news.*", "news."),
             ("*", ""),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_long_is_refused() {
+    fn excessive_backtracking_or_length_is_an_error() {
         // A long class costs no more than a short one.
         let class: Vec<u8> = (0..20_000).map(|n| b'b' + n as u8 % 20).collect();
         let pattern = [b"*[", &class[..], b"]"].concat();

@@ -23,7 +23,7 @@ use quorate::tools;
 static ALLOCATOR: Counted<mimalloc::MiMalloc> = Counted(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    mimalloc::UPKEEP.begin();
+    mimalloc::HOOKS.install();
     rt::raise_soft_limits();
     let args = std::env::args_os().skip(1).map(|arg| arg.into_string());
     let args: Vec<String> = match args.collect() {
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
 
 fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
     let recovered = Logging::install(config).and_then(|logging| {
-        logging.keep();
+        logging.make_global();
         database::quiet_panics();
         node::recover(config, recovery)
     });
@@ -77,7 +77,7 @@ fn fail(error: &Fatal) -> ExitCode {
 }
 
 fn run(config: Config) -> Result<(), Fatal> {
-    Logging::install(&config)?.keep();
+    Logging::install(&config)?.make_global();
     database::quiet_panics();
     rt::allocator::uncounted(quorate::raft::allocate_tables);
     let listening = Listening::of(&config)?;
@@ -107,7 +107,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let signalled = move || {
         while wait_for_signal(&signals) == libc::SIGHUP {
             // Without TLS there is nothing to be read again, and as in Redis nothing happens.
-            handshakes.iter().for_each(Handshakes::read_again);
+            handshakes.iter().for_each(Handshakes::reload);
         }
         tracing::info!("received a signal: shutting down");
         node.stop();

@@ -4,10 +4,10 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_void;
 use std::ptr::null_mut;
 
-use quorate::rt::Upkeep;
+use quorate::rt::AllocatorHooks;
 
 /// Percent of a page up to which it counts as sparse.
-const SPARSE: usize = 80;
+const SPARSE_PERCENT: usize = 80;
 
 #[link(name = "quorate_mimalloc", kind = "static")]
 unsafe extern "C" {
@@ -28,11 +28,13 @@ unsafe extern "C" {
     ) -> bool;
 }
 
-pub const UPKEEP: Upkeep = Upkeep {
+pub const HOOKS: AllocatorHooks = AllocatorHooks {
     collect: |is_forced| mi_collect(is_forced),
     // SAFETY: it reads what mimalloc knows of the page. Another thread that frees there meanwhile makes
     // the answer a little wrong.
-    is_sparse: |block| unsafe { mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE) },
+    is_sparse: |block| unsafe {
+        mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE_PERCENT)
+    },
 };
 
 pub struct MiMalloc;

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slots_of_the_shards_are_all_slots() {
+    fn shards_partition_all_slots() {
         for shards in [1, 2, 3, 4, 7, 128] {
             let mut count = 0;
             for shard in 0..shards {

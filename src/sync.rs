@@ -29,9 +29,9 @@ pub fn unpoisoned<T>(result: sync::LockResult<T>) -> T {
 }
 
 /// Wakes a thread that waits.
-struct Parked(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Parked {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -43,7 +43,7 @@ impl Wake for Parked {
 
 /// Runs `future` on this thread, which sleeps meanwhile.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let waker = Waker::from(Arc::new(Parked(std::thread::current())));
+    let waker = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
     let mut context = Context::from_waker(&waker);
     let mut future = pin!(future);
     loop {

@@ -72,10 +72,10 @@ pub fn serve(
             if descriptor == listener.as_raw_fd() as usize {
                 let (socket, _) = listener.accept()?;
                 socket.set_nodelay(true)?;
-                let place = socket.as_raw_fd() as usize;
+                let index = socket.as_raw_fd() as usize;
                 watch(epoll, socket.as_raw_fd())?;
-                clients.resize_with(clients.len().max(place + 1), || None);
-                clients[place] = Some(Client {
+                clients.resize_with(clients.len().max(index + 1), || None);
+                clients[index] = Some(Client {
                     socket,
                     rest: Vec::new(),
                     replies: Vec::new(),
@@ -83,7 +83,7 @@ pub fn serve(
                 continue;
             }
             if let Some(replicas) = &mut replicas
-                && replicas.hear(descriptor as RawFd)?
+                && replicas.read_acks(descriptor as RawFd)?
             {
                 continue;
             }
@@ -91,18 +91,18 @@ pub fn serve(
                 continue;
             };
             let (before, waits) = (writes.bytes.len(), !client.replies.is_empty());
-            let taken = client.take(&mut received, &value, &mut writes.bytes);
+            let result = client.receive(&mut received, &value, &mut writes.bytes);
             let writes_more = replicas.is_some() && writes.bytes.len() > before;
             if writes_more {
                 writes.clients.push(descriptor);
             }
             // Closing a socket takes it out of epoll.
-            if taken.is_err() || !writes_more && !waits && client.send().is_err() {
+            if result.is_err() || !writes_more && !waits && client.send().is_err() {
                 clients[descriptor] = None;
             }
         }
         match &mut replicas {
-            Some(replicas) => writes.turn(replicas, &mut clients)?,
+            Some(replicas) => writes.advance(replicas, &mut clients)?,
             None => writes.bytes.clear(),
         }
     }
@@ -110,8 +110,12 @@ pub fn serve(
 
 impl Writes {
     /// Answers those whose entry a majority has, and sends the next one.
-    fn turn(&mut self, replicas: &mut Replicas, clients: &mut [Option<Client>]) -> io::Result<()> {
-        if !replicas.has_all() {
+    fn advance(
+        &mut self,
+        replicas: &mut Replicas,
+        clients: &mut [Option<Client>],
+    ) -> io::Result<()> {
+        if !replicas.is_committed() {
             return Ok(());
         }
         let answered = std::mem::replace(&mut self.sent, std::mem::take(&mut self.clients));
@@ -119,11 +123,11 @@ impl Writes {
             replicas.propose(&self.bytes)?;
             self.bytes.clear();
         }
-        for place in answered {
-            if let Some(client) = &mut clients[place]
+        for index in answered {
+            if let Some(client) = &mut clients[index]
                 && client.send().is_err()
             {
-                clients[place] = None;
+                clients[index] = None;
             }
         }
         Ok(())
@@ -144,7 +148,7 @@ fn watch(epoll: RawFd, descriptor: RawFd) -> io::Result<()> {
 
 impl Client {
     /// Receives, and has the replies ready. Adds what is to be written to `writes`.
-    fn take(&mut self, buffer: &mut [u8], value: &[u8], writes: &mut Vec<u8>) -> io::Result<()> {
+    fn receive(&mut self, buffer: &mut [u8], value: &[u8], writes: &mut Vec<u8>) -> io::Result<()> {
         let count = self.socket.read(buffer)?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -183,11 +187,11 @@ impl Client {
 fn request(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (arguments, mut at) = number(bytes, 0)?;
     let mut command = &bytes[..0];
-    for place in 0..arguments {
+    for index in 0..arguments {
         let (length, start) = number(bytes, at)?;
         at = start + length + 2;
         let argument = bytes.get(start..at)?;
-        if place == 0 {
+        if index == 0 {
             command = &argument[..length];
         }
     }
@@ -207,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_answered_however_it_is_cut() {
+    fn requests_are_answered_wherever_they_are_split() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
         // Ends with the tests.

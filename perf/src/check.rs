@@ -13,7 +13,7 @@ pub struct Batch {
     from: usize,
     to: usize,
     outstanding: u64,
-    begun: bool,
+    has_received: bool,
     verified: bool,
     /// Received bytes of a first batch, until it is complete.
     first: Vec<u8>,
@@ -21,11 +21,11 @@ pub struct Batch {
 
 impl Batch {
     /// Requests `from..to` were sent.
-    pub fn begin(&mut self, workload: &Workload, from: usize, to: usize) {
+    pub fn start(&mut self, workload: &Workload, from: usize, to: usize) {
         self.from = from;
         self.to = to;
         self.outstanding = workload.units(from, to);
-        self.begun = false;
+        self.has_received = false;
     }
 
     /// Takes a received chunk; true when the batch is complete.
@@ -33,10 +33,10 @@ impl Batch {
     /// # Errors
     /// What came instead of the expected replies.
     pub fn receive(&mut self, workload: &Workload, chunk: &[u8]) -> Result<bool, String> {
-        if !self.begun {
-            self.begun = true;
+        if !self.has_received {
+            self.has_received = true;
             if chunk[0] != workload.first_byte(self.from) {
-                return Err(surprise("a reply of another kind", chunk));
+                return Err(unexpected_reply("a reply of another kind", chunk));
             }
         }
         if !self.verified {
@@ -46,12 +46,12 @@ impl Batch {
         self.outstanding = self
             .outstanding
             .checked_sub(units)
-            .ok_or_else(|| surprise("more than the replies asked for", chunk))?;
+            .ok_or_else(|| unexpected_reply("more than the replies asked for", chunk))?;
         if self.outstanding > 0 {
             return Ok(false);
         }
         if chunk[chunk.len() - 1] != b'\n' {
-            return Err(surprise("replies cut off", chunk));
+            return Err(unexpected_reply("replies cut off", chunk));
         }
         if !self.verified {
             self.verify(workload)?;
@@ -70,7 +70,7 @@ impl Batch {
     }
 
     /// Something was sent and not all of its replies came.
-    pub fn waits(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.outstanding > 0
     }
 
@@ -83,7 +83,10 @@ impl Batch {
                 .zip(&self.first)
                 .take_while(|(one, two)| one == two)
                 .count();
-            return Err(surprise("other replies than expected", &self.first[at..]));
+            return Err(unexpected_reply(
+                "other replies than expected",
+                &self.first[at..],
+            ));
         }
         self.verified = true;
         self.first = Vec::new();
@@ -92,9 +95,9 @@ impl Batch {
 }
 
 /// "what: the bytes", cut to a line.
-pub fn surprise(what: &str, bytes: &[u8]) -> String {
-    let shown = &bytes[..bytes.len().min(120)];
-    format!("the server sent {what}: {}", shown.escape_ascii())
+pub fn unexpected_reply(what: &str, bytes: &[u8]) -> String {
+    let excerpt = &bytes[..bytes.len().min(120)];
+    format!("the server sent {what}: {}", excerpt.escape_ascii())
 }
 
 #[cfg(test)]
@@ -118,9 +121,9 @@ mod tests {
     fn a_batch_is_complete_when_all_its_bytes_are_there() {
         let workload = sets();
         let mut batch = Batch::default();
-        batch.begin(&workload, 0, 2);
+        batch.start(&workload, 0, 2);
         assert_eq!(batch.receive(&workload, b"+OK\r\n+O"), Ok(false));
-        assert!(batch.waits());
+        assert!(batch.is_pending());
         assert_eq!(batch.receive(&workload, b"K\r\n"), Ok(true));
     }
 
@@ -128,19 +131,19 @@ mod tests {
     fn errors_are_not_counted_as_successes() {
         let workload = sets();
         let mut batch = Batch::default();
-        batch.begin(&workload, 0, 2);
+        batch.start(&workload, 0, 2);
         assert!(
             batch
                 .receive(&workload, b"-ERR no\r\n")
                 .unwrap_err()
                 .contains("-ERR no")
         );
-        batch.begin(&workload, 0, 2);
+        batch.start(&workload, 0, 2);
         assert!(
             batch.receive(&workload, b"+OK\r\n-ERR\r\n").is_err(),
             "more bytes than asked for"
         );
-        batch.begin(&workload, 0, 2);
+        batch.start(&workload, 0, 2);
         assert!(
             batch.receive(&workload, b"+OK\r\n-NO\r\n").is_err(),
             "first batch is compared"

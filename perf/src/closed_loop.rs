@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use crate::check::{Batch, surprise};
+use crate::check::{Batch, unexpected_reply};
 use crate::latency;
-use crate::server_cpu::Spent;
+use crate::server_cpu::CpuMeter;
 use crate::wire::{Event, SLEEP_MAX, Wait, Wire};
 use crate::workload::Workload;
 
 /// No reply at all for this long ends the run: either the server hangs or it answered with fewer
 /// bytes than it should (an error instead of a value).
-const STALL: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How to load.
 pub struct Plan {
@@ -53,17 +53,17 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     let mut load = Load::start(plan, workload)?;
     load.until(Instant::now() + plan.warm_up)?;
 
-    let cpu = Spent::begin(&plan.server_pids)?;
-    let begun = Instant::now();
-    load.window_begun = Some(begun);
+    let cpu = CpuMeter::start(&plan.server_pids)?;
+    let started = Instant::now();
+    load.window_start = Some(started);
     (load.replies, load.idle) = (0, Duration::ZERO);
-    load.until(begun + plan.window)?;
-    let window = begun.elapsed();
+    load.until(started + plan.window)?;
+    let window = started.elapsed();
     let (server_cpu_ns, client_cpu_ns) = cpu.end(&plan.server_pids)?;
 
     let idle = load.idle.as_secs_f64() / window.as_secs_f64();
     let replies = load.replies;
-    load.window_begun = None;
+    load.window_start = None;
     load.drain()?;
     Ok(Outcome {
         replies,
@@ -83,7 +83,7 @@ pub fn send_all(plan: &Plan, workload: &Workload) -> Result<u64, String> {
     let mut load = Load::start(plan, workload)?;
     load.once = true;
     while load.sent < workload.len() {
-        load.turn()?;
+        load.poll()?;
     }
     load.drain()?;
     Ok(load.replies)
@@ -109,7 +109,7 @@ struct Load<'run> {
     idle: Duration,
     idle_since: Option<Instant>,
     /// Batches sent since then are the window's; none outside it.
-    window_begun: Option<Instant>,
+    window_start: Option<Instant>,
     latency: Histogram<u64>,
     last_event: Instant,
     events: Vec<Event>,
@@ -133,7 +133,7 @@ impl<'run> Load<'run> {
             replies: 0,
             idle: Duration::ZERO,
             idle_since: None,
-            window_begun: None,
+            window_start: None,
             latency: latency::histogram()?,
             last_event: Instant::now(),
             events: Vec::with_capacity(1024),
@@ -145,24 +145,24 @@ impl<'run> Load<'run> {
     }
 
     fn until(&mut self, end: Instant) -> Result<(), String> {
-        while self.turn()? < end {}
+        while self.poll()? < end {}
         Ok(())
     }
 
     /// Waits for the batches in flight, so that the server has nothing of this run left to do.
     fn drain(&mut self) -> Result<(), String> {
         self.draining = true;
-        while self.batches.iter().any(Batch::waits) {
-            self.turn()?;
+        while self.batches.iter().any(Batch::is_pending) {
+            self.poll()?;
         }
         Ok(())
     }
 
-    fn turn(&mut self) -> Result<Instant, String> {
+    fn poll(&mut self) -> Result<Instant, String> {
         let mut events = std::mem::take(&mut self.events);
         let found = self
             .wire
-            .turn(&mut events, self.wait.at_most(SLEEP_MAX))
+            .poll(&mut events, self.wait.at_most(SLEEP_MAX))
             .map_err(|error| format!("io_uring: {error}"))?;
         let now = Instant::now();
         if found {
@@ -174,7 +174,7 @@ impl<'run> Load<'run> {
         }
         if !events.is_empty() {
             self.last_event = now;
-        } else if now - self.last_event > STALL {
+        } else if now - self.last_event > STALL_TIMEOUT {
             return Err(self.stalled());
         }
         for event in events.drain(..) {
@@ -208,7 +208,7 @@ impl<'run> Load<'run> {
         if complete? {
             self.replies += batch.requests() as u64;
             let sent = self.sent_at[connection];
-            if self.window_begun.is_some_and(|begun| sent >= begun) {
+            if self.window_start.is_some_and(|started| sent >= started) {
                 latency::record(&mut self.latency, (now - sent).as_nanos() as u64);
             }
             if !self.draining {
@@ -220,24 +220,24 @@ impl<'run> Load<'run> {
     }
 
     fn send(&mut self, connection: usize) -> Result<(), String> {
-        let whole = self.workload.len();
-        if self.once && self.sent >= whole {
+        let total = self.workload.len();
+        if self.once && self.sent >= total {
             return Ok(());
         }
         let from = self.cursor;
-        let to = (from + self.pipeline).min(whole);
-        self.cursor = if to == whole { 0 } else { to };
+        let to = (from + self.pipeline).min(total);
+        self.cursor = if to == total { 0 } else { to };
         self.sent += to - from;
-        self.batches[connection].begin(self.workload, from, to);
+        self.batches[connection].start(self.workload, from, to);
         self.wire
             .send(connection, self.workload.requests(from, to), false)
             .map_err(|error| format!("sending: {error}"))
     }
 
     fn stalled(&self) -> String {
-        let seconds = STALL.as_secs();
-        match self.batches.iter().find(|batch| batch.waits()) {
-            Some(batch) => surprise(
+        let seconds = STALL_TIMEOUT.as_secs();
+        match self.batches.iter().find(|batch| batch.is_pending()) {
+            Some(batch) => unexpected_reply(
                 &format!("nothing more for {seconds} s; last was"),
                 batch.received_of_first(),
             ),

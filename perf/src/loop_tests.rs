@@ -60,7 +60,7 @@ fn the_closed_loop_counts_and_times_batches() {
 }
 
 #[test]
-fn the_open_loop_times_all_that_was_due() {
+fn the_open_loop_times_every_scheduled_request() {
     let (address, workload) = (ideal_server(), sets());
     for wait in [Wait::Spin, Wait::Sleep] {
         let plan = open_loop::Plan {

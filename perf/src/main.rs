@@ -306,12 +306,12 @@ fn number_or_null(number: Option<f64>, digits: usize) -> String {
     number.map_or("null".to_owned(), |number| format!("{number:.digits$}"))
 }
 
-/// Prints what a window showed: what every load counts, and the fields of its `own`.
+/// Prints what a window showed: what every load counts, and the fields of its `extra_fields`.
 fn report(
     replies: u64,
     window: Duration,
     (server_cpu_ns, client_cpu_ns): (Option<u64>, u64),
-    own: &[String],
+    extra_fields: &[String],
 ) {
     let seconds = window.as_secs_f64();
     let per_reply = |ns: u64| ns as f64 / replies.max(1) as f64;
@@ -319,7 +319,7 @@ fn report(
     println!(
         "{{\"replies\": {replies}, \"seconds\": {seconds:.6}, \"rps\": {:.1}, {}, \"server_cpu_ns_per_reply\": {}, \"server_cpu_share\": {}, \"client_cpu_ns_per_reply\": {:.1}}}",
         replies as f64 / seconds,
-        own.join(", "),
+        extra_fields.join(", "),
         number_or_null(server_cpu_ns.map(per_reply), 1),
         number_or_null(server_cpu_ns.map(share), 4),
         per_reply(client_cpu_ns),

@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use crate::check::surprise;
+use crate::check::unexpected_reply;
 use crate::latency;
 use crate::random::Random;
-use crate::server_cpu::Spent;
+use crate::server_cpu::CpuMeter;
 use crate::wire::{Event, SLEEP_MAX, Wait, Wire};
 use crate::workload::Workload;
 
 /// Requests due and unanswered, over all connections, at which the run counts as overloaded.
 const BACKLOG_MAX: usize = 1_000_000;
 /// How long after the window answers are waited for.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How requests are spaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,18 +66,18 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     let mut load = Load::new(plan, workload)?;
     let window_ns = load.window_ns.clone();
     while load.now_ns() < window_ns.start {
-        load.turn(true)?;
+        load.poll(true)?;
     }
-    let cpu = Spent::begin(&plan.server_pids)?;
+    let cpu = CpuMeter::start(&plan.server_pids)?;
     while load.now_ns() < window_ns.end {
-        load.turn(true)?;
+        load.poll(true)?;
     }
     let (server_cpu_ns, client_cpu_ns) = cpu.end(&plan.server_pids)?;
     // What was due in the window while the client itself did not get to run.
     load.arrive(window_ns.end)?;
-    let give_up_ns = load.now_ns() + DRAIN.as_nanos() as u64;
+    let give_up_ns = load.now_ns() + DRAIN_TIMEOUT.as_nanos() as u64;
     while load.backlog > 0 {
-        if load.turn(false)? > give_up_ns {
+        if load.poll(false)? > give_up_ns {
             return Err(format!(
                 "{} requests unanswered after the window",
                 load.backlog
@@ -130,10 +130,10 @@ impl<'run> Load<'run> {
         let wire = Wire::connect(plan.address, plan.connections)
             .map_err(|error| format!("connecting to {}: {error}", plan.address))?;
         let lane = |index: usize| {
-            let begin = index * workload.len() / plan.connections;
+            let offset = index * workload.len() / plan.connections;
             Lane {
-                unsent: begin,
-                unanswered: begin,
+                unsent: offset,
+                unanswered: offset,
                 due_unsent: VecDeque::new(),
                 due_unanswered: VecDeque::new(),
                 sending: false,
@@ -165,7 +165,7 @@ impl<'run> Load<'run> {
     }
 
     /// One look at clock and ring; returns the time it began.
-    fn turn(&mut self, arriving: bool) -> Result<u64, String> {
+    fn poll(&mut self, arriving: bool) -> Result<u64, String> {
         let now_ns = self.now_ns();
         if arriving {
             self.arrive(now_ns)?;
@@ -176,10 +176,10 @@ impl<'run> Load<'run> {
         };
         let mut events = std::mem::take(&mut self.events);
         self.wire
-            .turn(&mut events, self.wait.at_most(sleep_max))
+            .poll(&mut events, self.wait.at_most(sleep_max))
             .map_err(|error| format!("io_uring: {error}"))?;
         if !events.is_empty() {
-            let came_ns = self.now_ns();
+            let received_ns = self.now_ns();
             for event in events.drain(..) {
                 match event {
                     Event::Received {
@@ -187,7 +187,7 @@ impl<'run> Load<'run> {
                         buffer,
                         bytes,
                     } => {
-                        self.receive(connection, buffer, bytes, came_ns)?;
+                        self.receive(connection, buffer, bytes, received_ns)?;
                     }
                     Event::Sent { connection } => {
                         self.lanes[connection].sending = false;
@@ -247,13 +247,13 @@ impl<'run> Load<'run> {
         connection: usize,
         buffer: u16,
         bytes: usize,
-        came_ns: u64,
+        received_ns: u64,
     ) -> Result<(), String> {
         let lane = &mut self.lanes[connection];
         let chunk = self.wire.chunk(buffer, bytes);
         let at_reply = lane.units == 0 && !lane.inside_line;
         if at_reply && chunk[0] != self.workload.first_byte(lane.unanswered) {
-            return Err(surprise("a reply of another kind", chunk));
+            return Err(unexpected_reply("a reply of another kind", chunk));
         }
         lane.inside_line = chunk[chunk.len() - 1] != b'\n';
         lane.units += self.workload.count(chunk);
@@ -267,11 +267,11 @@ impl<'run> Load<'run> {
             lane.unanswered = (lane.unanswered + 1) % self.workload.len();
             self.backlog -= 1;
             if self.window_ns.contains(&due_ns) {
-                latency::record(&mut self.latency, came_ns.saturating_sub(due_ns));
+                latency::record(&mut self.latency, received_ns.saturating_sub(due_ns));
             }
         }
         if lane.due_unanswered.is_empty() && lane.units > 0 {
-            return Err(surprise("more than the replies asked for", chunk));
+            return Err(unexpected_reply("more than the replies asked for", chunk));
         }
         self.wire.recycle(buffer);
         Ok(())

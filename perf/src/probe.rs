@@ -12,18 +12,18 @@ use crate::random::Random;
 const CHAIN_BYTES: usize = 16 * 1024 * 1024;
 const LINE_BYTES: usize = 64;
 
-/// Nanoseconds per dependent load, measured for `lasting`.
-pub fn load_ns(lasting: Duration) -> f64 {
+/// Nanoseconds per dependent load, measured for `duration`.
+pub fn load_ns(duration: Duration) -> f64 {
     let chain = chain(CHAIN_BYTES / LINE_BYTES);
     let (mut at, mut loads) = (0, 0u64);
-    let begun = Instant::now();
-    while begun.elapsed() < lasting {
+    let started = Instant::now();
+    while started.elapsed() < duration {
         for _ in 0..4096 {
             at = chain[at].next;
         }
         loads += 4096;
     }
-    let elapsed = begun.elapsed();
+    let elapsed = started.elapsed();
     std::hint::black_box(at);
     elapsed.as_nanos() as f64 / loads as f64
 }

@@ -21,7 +21,7 @@ const LOG_BYTES: usize = 64 << 20;
 const READ_BYTES: usize = 8 << 20;
 
 /// A follower listens so soon after its start.
-const STARTS_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The leader's view of all nodes, itself among them.
 pub struct Replicas {
@@ -46,7 +46,7 @@ impl Replicas {
         std::thread::spawn(move || follow(&File::from(OwnedFd::from(far)), &log));
         let mut sockets = vec![File::from(OwnedFd::from(near))];
         for port in followers {
-            let socket = reach(*port)?;
+            let socket = connect_follower(*port)?;
             socket.set_nodelay(true)?;
             sockets.push(File::from(OwnedFd::from(socket)));
         }
@@ -82,7 +82,7 @@ impl Replicas {
     ///
     /// # Errors
     /// When the node is gone.
-    pub fn hear(&mut self, descriptor: RawFd) -> io::Result<bool> {
+    pub fn read_acks(&mut self, descriptor: RawFd) -> io::Result<bool> {
         let mut nodes = self.nodes.iter_mut();
         let Some(node) = nodes.find(|node| node.socket.as_raw_fd() == descriptor) else {
             return Ok(false);
@@ -96,18 +96,18 @@ impl Replicas {
     }
 
     /// Whether a majority has every entry.
-    pub fn has_all(&self) -> bool {
+    pub fn is_committed(&self) -> bool {
         let has = |node: &&Node| node.written == self.proposed;
         self.nodes.iter().filter(has).count() * 2 > self.nodes.len()
     }
 }
 
 /// A follower that may have been started a moment ago.
-fn reach(port: u16) -> io::Result<TcpStream> {
-    let begun = Instant::now();
+fn connect_follower(port: u16) -> io::Result<TcpStream> {
+    let started = Instant::now();
     loop {
         match TcpStream::connect(("127.0.0.1", port)) {
-            Err(_) if begun.elapsed() < STARTS_WITHIN => {
+            Err(_) if started.elapsed() < CONNECT_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(10));
             }
             connected => return connected,
@@ -139,26 +139,26 @@ pub fn follow(mut leader: &File, log: &File) -> io::Result<()> {
     let mut memory = vec![0; READ_BYTES + PAGE];
     let aligned = memory.as_ptr().align_offset(PAGE);
     let buffer = &mut memory[aligned..][..READ_BYTES];
-    let (mut held, mut at) = (0, 0);
+    let (mut buffered, mut at) = (0, 0);
     loop {
-        let count = leader.read(&mut buffer[held..])?;
+        let count = leader.read(&mut buffer[buffered..])?;
         if count == 0 {
             return Ok(());
         }
-        held += count;
-        let (entries, whole) = entries(&buffer[..held]);
+        buffered += count;
+        let (entries, complete_bytes) = entries(&buffer[..buffered]);
         if entries == 0 {
             continue;
         }
-        let pages = whole.next_multiple_of(PAGE);
+        let pages = complete_bytes.next_multiple_of(PAGE);
         if at + pages > LOG_BYTES {
             at = 0;
         }
         log.write_all_at(&buffer[..pages], at as u64)?;
         at += pages;
         leader.write_all(&vec![1; entries])?;
-        buffer.copy_within(whole..held, 0);
-        held -= whole;
+        buffer.copy_within(complete_bytes..buffered, 0);
+        buffered -= complete_bytes;
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_there_when_a_majority_has_written_it() {
+    fn an_entry_commits_once_a_majority_has_written_it() {
         let folder = std::env::temp_dir().join(format!("quorate-perf-{}", std::process::id()));
         std::fs::create_dir_all(&folder).expect("a folder");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -195,16 +195,20 @@ mod tests {
         let _second = listener.accept().expect("the second");
         std::thread::spawn(move || follow(&File::from(OwnedFd::from(first)), &log));
         let descriptors: Vec<_> = replicas.descriptors().collect();
-        assert!(replicas.has_all(), "there is none yet");
+        assert!(replicas.is_committed(), "there is none yet");
         for entry in [&b"first"[..], &[7; 100_000]] {
             replicas.propose(entry).expect("they are there");
-            assert!(!replicas.has_all());
-            assert!(replicas.hear(descriptors[0]).expect("its own disk"));
-            assert!(!replicas.has_all(), "one of three");
-            assert!(replicas.hear(descriptors[1]).expect("the first follower"));
-            assert!(replicas.has_all());
+            assert!(!replicas.is_committed());
+            assert!(replicas.read_acks(descriptors[0]).expect("its own disk"));
+            assert!(!replicas.is_committed(), "one of three");
+            assert!(
+                replicas
+                    .read_acks(descriptors[1])
+                    .expect("the first follower")
+            );
+            assert!(replicas.is_committed());
         }
-        assert!(!replicas.hear(-1).expect("nobody's"));
+        assert!(!replicas.read_acks(-1).expect("nobody's"));
         let written = std::fs::read(folder.join("follower")).expect("it was written");
         assert_eq!(&written[..9], b"\x05\0\0\0first");
         assert_eq!(

@@ -57,17 +57,17 @@ impl CpuTime {
 }
 
 /// CPU time that servers and this client spend from one moment to another.
-pub struct Spent {
+pub struct CpuMeter {
     servers: Option<CpuTime>,
     client: CpuTime,
 }
 
-impl Spent {
+impl CpuMeter {
     /// The clocks now; of no server where `pids` is empty.
     ///
     /// # Errors
     /// When a process is gone.
-    pub fn begin(pids: &[u32]) -> Result<Self, String> {
+    pub fn start(pids: &[u32]) -> Result<Self, String> {
         let read = |pids: &[u32]| CpuTime::read(pids).map_err(|error| format!("CPU time: {error}"));
         Ok(Self {
             servers: (!pids.is_empty()).then(|| read(pids)).transpose()?,
@@ -78,9 +78,9 @@ impl Spent {
     /// Nanoseconds of the servers, and of this process, since then.
     ///
     /// # Errors
-    /// As [`Spent::begin`].
+    /// As [`CpuMeter::start`].
     pub fn end(self, pids: &[u32]) -> Result<(Option<u64>, u64), String> {
-        let now = Self::begin(pids)?;
+        let now = Self::start(pids)?;
         let servers = now
             .servers
             .zip(self.servers)
@@ -118,13 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_are_found_behind_a_strange_name() {
+    fn ticks_are_parsed_after_a_name_with_parentheses() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 30 12 0 0 20 0 1 0 5 1 1";
         assert_eq!(process_ticks(stat), 42);
     }
 
     #[test]
-    fn own_time_grows_with_work() {
+    fn cpu_time_grows_with_work() {
         let pids = [std::process::id()];
         let before = CpuTime::read(&pids).unwrap();
         let started = std::time::Instant::now();

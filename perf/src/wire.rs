@@ -56,7 +56,7 @@ impl FromStr for Wait {
 }
 
 impl Wait {
-    /// For [`Wire::turn`]: `sleep_max`, and no more than [`SLEEP_MAX`], where there is sleeping at
+    /// For [`Wire::poll`]: `sleep_max`, and no more than [`SLEEP_MAX`], where there is sleeping at
     /// all.
     pub fn at_most(self, sleep_max: Duration) -> Option<Duration> {
         (self == Self::Sleep).then_some(sleep_max.min(SLEEP_MAX))
@@ -130,7 +130,7 @@ impl<'bytes> Wire<'bytes> {
         })
     }
 
-    /// Queues `bytes` for `connection`; they leave with the next [`Wire::turn`]. With `notify` a
+    /// Queues `bytes` for `connection`; they leave with the next [`Wire::poll`]. With `notify` a
     /// [`Event::Sent`] tells when the kernel has taken all of them.
     ///
     /// # Errors
@@ -154,7 +154,7 @@ impl<'bytes> Wire<'bytes> {
     ///
     /// # Errors
     /// A failed send or receive, with its cause.
-    pub fn turn(
+    pub fn poll(
         &mut self,
         events: &mut Vec<Event>,
         sleep_max: Option<Duration>,
@@ -191,7 +191,7 @@ impl<'bytes> Wire<'bytes> {
             completions.sync();
         }
         for completion in completions {
-            if let Some(event) = understand(&completion, &mut self.rearm)? {
+            if let Some(event) = to_event(&completion, &mut self.rearm)? {
                 events.push(event);
             }
         }
@@ -205,7 +205,7 @@ impl<'bytes> Wire<'bytes> {
 
     /// Gives the buffer of a `Received` event back to the kernel.
     pub fn recycle(&mut self, buffer: u16) {
-        self.buffers.give(buffer);
+        self.buffers.provide(buffer);
     }
 
     /// Safety: whatever `entry` points to must live as long as the ring.
@@ -218,7 +218,7 @@ impl<'bytes> Wire<'bytes> {
     }
 }
 
-fn understand(completion: &cqueue::Entry, rearm: &mut Vec<usize>) -> io::Result<Option<Event>> {
+fn to_event(completion: &cqueue::Entry, rearm: &mut Vec<usize>) -> io::Result<Option<Event>> {
     let connection = (completion.user_data() & !SENT) as usize;
     let result = completion.result();
     if completion.user_data() & SENT != 0 {
@@ -296,7 +296,7 @@ impl Buffers {
             )?;
         }
         for buffer in 0..BUFFERS {
-            buffers.give(buffer);
+            buffers.provide(buffer);
         }
         Ok(buffers)
     }
@@ -309,7 +309,7 @@ impl Buffers {
         }
     }
 
-    fn give(&mut self, buffer: u16) {
+    fn provide(&mut self, buffer: u16) {
         assert!(buffer < BUFFERS);
         let slot = usize::from(self.tail & (BUFFERS - 1));
         // SAFETY: `slot` is within the ring, `buffer` within the memory; the tail lies in the

@@ -49,11 +49,11 @@ impl Workload {
     /// Encodes `shape` with random keys.
     pub fn random(shape: &Shape) -> Self {
         let mut random = Random::new(shape.seed);
-        let mut building = Building::new(shape);
+        let mut builder = WorkloadBuilder::new(shape);
         for _ in 0..shape.requests {
-            building.push(shape, || random.below(shape.keys));
+            builder.push(shape, || random.below(shape.keys));
         }
-        building.finish(shape.command.counting())
+        builder.finish(shape.command.counting())
     }
 
     /// Encodes one `SET` of every key in order: what a server is loaded with beforehand.
@@ -65,11 +65,11 @@ impl Workload {
             requests: keys as usize,
             seed: 0,
         };
-        let mut building = Building::new(&shape);
+        let mut builder = WorkloadBuilder::new(&shape);
         for key in 0..keys {
-            building.push(&shape, || key);
+            builder.push(&shape, || key);
         }
-        building.finish(Counting::Bytes)
+        builder.finish(Counting::Bytes)
     }
 
     /// Requests in the buffer.
@@ -107,7 +107,7 @@ impl Workload {
     }
 }
 
-struct Building {
+struct WorkloadBuilder {
     bytes: Vec<u8>,
     starts: Vec<usize>,
     units: Vec<u64>,
@@ -118,7 +118,7 @@ struct Building {
     coin: Random,
 }
 
-impl Building {
+impl WorkloadBuilder {
     fn new(shape: &Shape) -> Self {
         Self {
             bytes: Vec::with_capacity(shape.requests * (shape.value_bytes + 48)),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_get_is_encoded_as_redis_wants_it_and_knows_its_reply() {
+    fn a_get_is_encoded_in_resp_with_its_expected_reply() {
         let workload = Workload::random(&Shape {
             keys: 1,
             ..shape(Command::Get)

@@ -5,14 +5,14 @@
 
 use crate::limits::DATABASES;
 
-use super::Mistake;
+use super::RuleError;
 use super::user::words;
 
 /// `rule`, or the selector that it is, without rules for databases. May be empty.
 ///
 /// # Errors
 /// One of them excludes a database, or is malformed.
-pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, Mistake> {
+pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
     let [b'(', inner @ .., b')'] = rule else {
         return Ok(match allows_all(rule)? {
             true => Vec::new(),
@@ -29,18 +29,18 @@ pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, Mistake> {
 }
 
 /// True for a rule that allows every database, false for a rule about something else.
-fn allows_all(rule: &[u8]) -> Result<bool, Mistake> {
+fn allows_all(rule: &[u8]) -> Result<bool, RuleError> {
     let rule = rule.to_ascii_lowercase();
     let list = match &rule[..] {
         b"alldbs" => return Ok(true),
-        b"resetdbs" => return Err(Mistake::SomeDatabases),
+        b"resetdbs" => return Err(RuleError::DatabaseRestriction),
         [b'd', b'b', b'=', list @ ..] => list.split(|byte| *byte == b','),
         _ => return Ok(false),
     };
     let numbers = list.map(|digits| str::from_utf8(digits).ok()?.parse().ok());
-    let numbers: Vec<usize> = numbers.collect::<Option<_>>().ok_or(Mistake::Syntax)?;
+    let numbers: Vec<usize> = numbers.collect::<Option<_>>().ok_or(RuleError::Syntax)?;
     match (0..DATABASES).all(|db| numbers.contains(&db)) {
         true => Ok(true),
-        false => Err(Mistake::SomeDatabases),
+        false => Err(RuleError::DatabaseRestriction),
     }
 }

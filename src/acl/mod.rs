@@ -7,7 +7,7 @@
 //! Invariants
 //! - Rules that were written read back to the same user.
 //! - Of a password only its SHA-256 is kept, and no `Debug` shows that.
-//! - What a name like `get` or `@read` stands for is the table's of commands to say ([`Names`]): here a
+//! - What a name like `get` or `@read` stands for is the table's of commands to say ([`NameResolver`]): here a
 //!   command is a number.
 //! - What cannot be read allows nothing.
 //!
@@ -30,12 +30,12 @@ pub use databases::without_databases;
 pub use password::Password;
 pub use pattern::Pattern;
 pub use selector::{Permission, Selector};
-pub use user::{User, is_name, merged, without_clear_text};
+pub use user::{User, is_name, join_selectors, without_clear_text};
 pub use users::{DEFAULT, Users};
 
 /// What a name behind `+` or `-` stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Named {
+pub enum RuleTarget {
     /// `get`, `config`, `config|get`, `@read`
     Commands(CommandSet),
     /// `select|0`: the command with this id where its first argument is what stands behind the bar.
@@ -43,12 +43,12 @@ pub enum Named {
 }
 
 /// Looks a name up, which is in lower case.
-pub type Names = fn(&str) -> Result<Named, Mistake>;
+pub type NameResolver = fn(&str) -> Result<RuleTarget, RuleError>;
 
 /// How rules are read.
 #[derive(Clone, Copy)]
-pub struct Reading {
-    pub names: Names,
+pub struct RuleOptions {
+    pub names: NameResolver,
     /// A user that is new, or reset, may use every channel (`acl-pubsub-default`).
     pub all_channels: bool,
     /// What `names` does not know is kept, and allows nothing: another node may know it.
@@ -57,45 +57,45 @@ pub struct Reading {
 
 /// What is wrong with a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mistake {
+pub enum RuleError {
     UnknownName,
     Syntax,
     AfterAllKeys,
     AfterAllChannels,
     NoSuchPassword,
-    NoHash,
-    FirstOfSubcommand,
-    SomeDatabases,
+    InvalidHash,
+    SubcommandFirstArg,
+    DatabaseRestriction,
     /// The user's rules, written out, would not read back as the same user.
     Ambiguous,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for RuleError {
     /// In Redis' words.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Mistake::UnknownName => "Unknown command or category name in ACL",
-            Mistake::Syntax => "Syntax error",
-            Mistake::AfterAllKeys => {
+            RuleError::UnknownName => "Unknown command or category name in ACL",
+            RuleError::Syntax => "Syntax error",
+            RuleError::AfterAllKeys => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
                  not have any effect. Try 'resetkeys' to start with an empty list of patterns"
             }
-            Mistake::AfterAllChannels => {
+            RuleError::AfterAllChannels => {
                 "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
                  does not have any effect. Try 'resetchannels' to start with an empty list of channels"
             }
-            Mistake::NoSuchPassword => {
+            RuleError::NoSuchPassword => {
                 "The password you are trying to remove from the user does not exist"
             }
-            Mistake::NoHash => {
+            RuleError::InvalidHash => {
                 "The password hash must be exactly 64 characters and contain only lowercase \
                  hexadecimal characters"
             }
-            Mistake::FirstOfSubcommand => "Allowing first-arg of a subcommand is not supported",
-            Mistake::SomeDatabases => {
+            RuleError::SubcommandFirstArg => "Allowing first-arg of a subcommand is not supported",
+            RuleError::DatabaseRestriction => {
                 "Restricting a user to some databases is not supported; use key patterns"
             }
-            Mistake::Ambiguous => {
+            RuleError::Ambiguous => {
                 "The rules could not be saved and loaded again: a first argument cannot contain \
                  whitespace, a pattern in a selector cannot end with ')', and no key pattern can \
                  follow a '*' that allows both reading and writing"

@@ -18,7 +18,7 @@ impl Password {
     }
 
     /// That which was written out: 64 digits, those above 9 in lower case.
-    pub fn from_digits(digits: &[u8]) -> Option<Password> {
+    pub fn from_hex(digits: &[u8]) -> Option<Password> {
         let value = |digit: u8| match digit {
             b'0'..=b'9' => Some(digit - b'0'),
             b'a'..=b'f' => Some(digit - b'a' + 10),
@@ -35,7 +35,7 @@ impl Password {
     }
 
     /// Whether both are of one password. In constant time.
-    pub fn is(&self, other: &Password) -> bool {
+    pub fn constant_time_eq(&self, other: &Password) -> bool {
         let pairs = self.0.iter().zip(&other.0);
         black_box(pairs.fold(0, |differing, (one, other)| differing | (one ^ other))) == 0
     }

@@ -2,7 +2,7 @@
 
 use crate::glob;
 
-use super::Mistake;
+use super::RuleError;
 
 /// A pattern with its text.
 #[derive(Debug, Clone)]
@@ -14,7 +14,7 @@ pub struct Pattern {
 #[derive(Debug, Clone)]
 enum Form {
     /// Nothing in it stands for anything else.
-    Plain,
+    Literal,
     /// Whatever begins as the text does without its last byte, a `*`.
     Prefix,
     Glob(Box<glob::Pattern>),
@@ -22,17 +22,17 @@ enum Form {
 
 impl Pattern {
     /// # Errors
-    /// [`Mistake::Syntax`] where it has blanks or NUL, or is too long.
-    pub fn new(text: &[u8]) -> Result<Pattern, Mistake> {
+    /// [`RuleError::Syntax`] where it has blanks or NUL, or is too long.
+    pub fn new(text: &[u8]) -> Result<Pattern, RuleError> {
         if has_blanks(text) {
-            return Err(Mistake::Syntax);
+            return Err(RuleError::Syntax);
         }
         let special = text.iter().position(|byte| b"*?[\\".contains(byte));
         let form = match special {
-            None => Form::Plain,
+            None => Form::Literal,
             Some(at) if text[at] == b'*' && at + 1 == text.len() => Form::Prefix,
             Some(_) => {
-                let pattern = glob::Pattern::new(text, false).map_err(|_| Mistake::Syntax)?;
+                let pattern = glob::Pattern::new(text, false).map_err(|_| RuleError::Syntax)?;
                 Form::Glob(pattern.into())
             }
         };
@@ -57,7 +57,7 @@ impl Pattern {
     pub fn matches(&self, name: &[u8]) -> bool {
         match &self.form {
             Form::Prefix => name.starts_with(self.prefix()),
-            Form::Plain => *self.text == *name,
+            Form::Literal => *self.text == *name,
             Form::Glob(pattern) => pattern.matches(name) == Ok(true),
         }
     }

@@ -1,6 +1,6 @@
 //! Commands with the keys and channels that they may touch. A user has one, and more in parentheses.
 
-use super::{CommandSet, Mistake, Named, Names, Pattern, Reading};
+use super::{CommandSet, NameResolver, Pattern, RuleError, RuleOptions, RuleTarget};
 
 /// What is done to a key: it is read, written, both, or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct Selector {
     /// `None`: all.
     channels: Option<Vec<Pattern>>,
     /// The rules of commands begin with `+@all`, and not with `-@all`.
-    begins_with_all: bool,
+    starts_with_all: bool,
     /// Those behind that, in order.
     commands: Vec<CommandRule>,
     /// What they come to.
@@ -60,7 +60,7 @@ impl Selector {
         Selector {
             keys: Some(Vec::new()),
             channels: (!all_channels).then(Vec::new),
-            begins_with_all: false,
+            starts_with_all: false,
             commands: Vec::new(),
             allowed: CommandSet::NONE,
             first_arguments: Vec::new(),
@@ -71,32 +71,32 @@ impl Selector {
     ///
     /// # Errors
     /// What is wrong with it; nothing is changed then.
-    pub fn apply(&mut self, rule: &[u8], reading: &Reading) -> Result<(), Mistake> {
+    pub fn apply(&mut self, rule: &[u8], options: &RuleOptions) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
             _ if is("allkeys") || is("~*") => self.keys = None,
             _ if is("resetkeys") => self.keys = Some(Vec::new()),
             _ if is("allchannels") || is("&*") => self.channels = None,
             _ if is("resetchannels") => self.channels = Some(Vec::new()),
-            _ if is("allcommands") || is("+@all") => self.begin_commands(true),
-            _ if is("nocommands") || is("-@all") => self.begin_commands(false),
+            _ if is("allcommands") || is("+@all") => self.reset_commands(true),
+            _ if is("nocommands") || is("-@all") => self.reset_commands(false),
             [b'~', pattern @ ..] => self.add_keys(Permission::ALL, pattern)?,
             // Redis looks at this first.
-            [b'%', ..] if self.keys.is_none() => return Err(Mistake::AfterAllKeys),
+            [b'%', ..] if self.keys.is_none() => return Err(RuleError::AfterAllKeys),
             [b'%', rest @ ..] => {
                 let (permission, pattern) = permission_of(rest)?;
                 self.add_keys(permission, pattern)?;
             }
             [b'&', channels @ ..] => self.add_channels(channels)?,
-            [b'+', name @ ..] => self.change_commands(true, name, reading)?,
-            [b'-', name @ ..] => self.change_commands(false, name, reading)?,
-            _ => return Err(Mistake::Syntax),
+            [b'+', name @ ..] => self.change_commands(true, name, options)?,
+            [b'-', name @ ..] => self.change_commands(false, name, options)?,
+            _ => return Err(RuleError::Syntax),
         }
         Ok(())
     }
 
-    fn add_keys(&mut self, permission: Permission, pattern: &[u8]) -> Result<(), Mistake> {
-        let keys = self.keys.as_mut().ok_or(Mistake::AfterAllKeys)?;
+    fn add_keys(&mut self, permission: Permission, pattern: &[u8]) -> Result<(), RuleError> {
+        let keys = self.keys.as_mut().ok_or(RuleError::AfterAllKeys)?;
         let pattern = Pattern::new(pattern)?;
         let mut known = keys.iter_mut();
         match known.find(|one| one.pattern.text() == pattern.text()) {
@@ -109,8 +109,8 @@ impl Selector {
         Ok(())
     }
 
-    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), Mistake> {
-        let channels = self.channels.as_mut().ok_or(Mistake::AfterAllChannels)?;
+    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
+        let channels = self.channels.as_mut().ok_or(RuleError::AfterAllChannels)?;
         let pattern = Pattern::new(pattern)?;
         if !channels.iter().any(|one| one.text() == pattern.text()) {
             channels.push(pattern);
@@ -118,8 +118,8 @@ impl Selector {
         Ok(())
     }
 
-    fn begin_commands(&mut self, with_all: bool) {
-        self.begins_with_all = with_all;
+    fn reset_commands(&mut self, with_all: bool) {
+        self.starts_with_all = with_all;
         self.commands.clear();
         self.first_arguments.clear();
         self.allowed = match with_all {
@@ -132,27 +132,27 @@ impl Selector {
         &mut self,
         adds: bool,
         name: &[u8],
-        reading: &Reading,
-    ) -> Result<(), Mistake> {
-        let name = std::str::from_utf8(name).map_err(|_| Mistake::UnknownName)?;
+        options: &RuleOptions,
+    ) -> Result<(), RuleError> {
+        let name = std::str::from_utf8(name).map_err(|_| RuleError::UnknownName)?;
         let name = name.to_ascii_lowercase();
-        match look_up(&name, reading.names) {
-            Ok(Named::FirstArgument(_)) if !adds => return Err(Mistake::UnknownName),
-            Ok(Named::FirstArgument(id)) => {
+        match look_up(&name, options.names) {
+            Ok(RuleTarget::FirstArgument(_)) if !adds => return Err(RuleError::UnknownName),
+            Ok(RuleTarget::FirstArgument(id)) => {
                 let argument = name.rsplit('|').next().unwrap_or_default();
                 self.first_arguments.push((id, argument.into()));
             }
-            Ok(Named::Commands(commands)) => {
+            Ok(RuleTarget::Commands(commands)) => {
                 self.allowed.change(&commands, adds);
                 self.first_arguments.retain(|(id, _)| !commands.has(*id));
             }
-            Err(_) if reading.keeps_unknown => {}
-            Err(mistake) => return Err(mistake),
+            Err(_) if options.keeps_unknown => {}
+            Err(error) => return Err(error),
         }
         // What it says anew, of itself or of a part of it, need not be said any more.
         self.commands.retain(|old| {
-            let behind = old.name.strip_prefix(&*name);
-            !behind.is_some_and(|behind| behind.is_empty() || behind.starts_with('|'))
+            let suffix = old.name.strip_prefix(&*name);
+            !suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('|'))
         });
         let name = name.into();
         self.commands.push(CommandRule { adds, name });
@@ -162,11 +162,12 @@ impl Selector {
     /// Whether it allows a command, of which the first argument is this.
     #[inline]
     pub fn may_run(&self, id: u16, argument: Option<&[u8]>) -> bool {
-        self.allowed.has(id) || (!self.first_arguments.is_empty() && self.takes(id, argument))
+        self.allowed.has(id)
+            || (!self.first_arguments.is_empty() && self.allows_first_argument(id, argument))
     }
 
     #[cold]
-    fn takes(&self, id: u16, argument: Option<&[u8]>) -> bool {
+    fn allows_first_argument(&self, id: u16, argument: Option<&[u8]>) -> bool {
         let Some(argument) = argument else {
             return false;
         };
@@ -261,7 +262,7 @@ impl Selector {
 
     /// The rules of commands, likewise.
     pub fn command_rules(&self) -> String {
-        let first = if self.begins_with_all {
+        let first = if self.starts_with_all {
             "+@all"
         } else {
             "-@all"
@@ -292,15 +293,15 @@ impl Selector {
 }
 
 /// A category must be one; of others, the part behind a bar may be any.
-fn look_up(name: &str, names: Names) -> Result<Named, Mistake> {
+fn look_up(name: &str, names: NameResolver) -> Result<RuleTarget, RuleError> {
     match name {
-        "" | "@" => Err(Mistake::UnknownName),
+        "" | "@" => Err(RuleError::UnknownName),
         name => names(name),
     }
 }
 
 /// What stands between `%` and `~`, and the pattern behind that.
-fn permission_of(rule: &[u8]) -> Result<(Permission, &[u8]), Mistake> {
+fn permission_of(rule: &[u8]) -> Result<(Permission, &[u8]), RuleError> {
     let end = rule.iter().position(|byte| *byte == b'~');
     let (letters, pattern) = match end {
         Some(end) => (&rule[..end], &rule[end + 1..]),
@@ -311,15 +312,15 @@ fn permission_of(rule: &[u8]) -> Result<(Permission, &[u8]), Mistake> {
         let more = match letter.to_ascii_uppercase() {
             b'R' => Permission::READ,
             b'W' => Permission::WRITE,
-            _ => return Err(Mistake::Syntax),
+            _ => return Err(RuleError::Syntax),
         };
         if permission.has(more) {
-            return Err(Mistake::Syntax);
+            return Err(RuleError::Syntax);
         }
         permission = permission.and(more);
     }
     match permission {
-        Permission::NONE => Err(Mistake::Syntax),
+        Permission::NONE => Err(RuleError::Syntax),
         permission => Ok((permission, pattern)),
     }
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::pattern::has_blanks;
-use super::{Mistake, Password, Reading, Selector};
+use super::{Password, RuleError, RuleOptions, Selector};
 
 /// A user.
 #[derive(Debug, Clone)]
@@ -15,7 +15,7 @@ pub struct User {
     changed_ms: u64,
     is_on: bool,
     /// Any password is right.
-    takes_any: bool,
+    nopass: bool,
     /// `skip-sanitize-payload`: kept and shown, and without effect. What `RESTORE` takes is always checked.
     skips_checks: bool,
     passwords: Vec<Password>,
@@ -31,7 +31,7 @@ impl User {
             made_at,
             changed_ms: 0,
             is_on: false,
-            takes_any: false,
+            nopass: false,
             skips_checks: false,
             passwords: Vec::new(),
             selectors: vec![Selector::new(all_channels)],
@@ -39,12 +39,12 @@ impl User {
     }
 
     /// The user of this name as a server begins with it: it needs no password, and may do everything.
-    pub fn unrestricted(name: &[u8], reading: &Reading) -> User {
+    pub fn unrestricted(name: &[u8], options: &RuleOptions) -> User {
         let mut user = User::new(name, 0, true);
-        (user.is_on, user.takes_any) = (true, true);
+        (user.is_on, user.nopass) = (true, true);
         for rule in [&b"~*"[..], b"+@all"] {
             // These two cannot be wrong.
-            let _ = user.selectors[0].apply(rule, reading);
+            let _ = user.selectors[0].apply(rule, options);
         }
         user
     }
@@ -62,12 +62,12 @@ impl User {
         name: &[u8],
         made_at: u64,
         rules: &[u8],
-        reading: &Reading,
-    ) -> Result<User, Mistake> {
+        options: &RuleOptions,
+    ) -> Result<User, RuleError> {
         let mut user = User::new(name, made_at, false);
         let words: Vec<&[u8]> = words(rules).collect();
-        for rule in merged(&words).map_err(|_| Mistake::Syntax)? {
-            user.apply(&rule, reading)?;
+        for rule in join_selectors(&words).map_err(|_| RuleError::Syntax)? {
+            user.apply(&rule, options)?;
         }
         Ok(user)
     }
@@ -76,7 +76,7 @@ impl User {
     ///
     /// # Errors
     /// What is wrong with it; nothing is changed then.
-    pub fn apply(&mut self, rule: &[u8], reading: &Reading) -> Result<(), Mistake> {
+    pub fn apply(&mut self, rule: &[u8], options: &RuleOptions) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
             [] => {}
@@ -85,7 +85,7 @@ impl User {
             _ if is("skip-sanitize-payload") => self.skips_checks = true,
             _ if is("sanitize-payload") => self.skips_checks = false,
             _ if is("nopass") || is("resetpass") => {
-                self.takes_any = is("nopass");
+                self.nopass = is("nopass");
                 self.passwords.clear();
             }
             [b'>' | b'#', ..] => {
@@ -93,24 +93,25 @@ impl User {
                 if !self.passwords.contains(&password) {
                     self.passwords.push(password);
                 }
-                self.takes_any = false;
+                self.nopass = false;
             }
             [b'<' | b'!', ..] => {
                 let password = password_of(rule)?;
                 let known = self.passwords.iter().position(|one| *one == password);
-                self.passwords.remove(known.ok_or(Mistake::NoSuchPassword)?);
+                self.passwords
+                    .remove(known.ok_or(RuleError::NoSuchPassword)?);
             }
             [b'(', inner @ .., b')'] => {
-                let mut selector = Selector::new(reading.all_channels);
-                words(inner).try_for_each(|rule| selector.apply(rule, reading))?;
+                let mut selector = Selector::new(options.all_channels);
+                words(inner).try_for_each(|rule| selector.apply(rule, options))?;
                 self.selectors.push(selector);
             }
             _ if is("clearselectors") => self.selectors.truncate(1),
             _ if is("reset") => {
-                let new = User::new(&self.name, self.made_at, reading.all_channels);
+                let new = User::new(&self.name, self.made_at, options.all_channels);
                 *self = new.changed_at(self.changed_ms);
             }
-            _ => self.selectors[0].apply(rule, reading)?,
+            _ => self.selectors[0].apply(rule, options)?,
         }
         Ok(())
     }
@@ -119,21 +120,21 @@ impl User {
     ///
     /// # Errors
     /// They would not read back, or with other permissions.
-    pub fn read_back(&self, reading: &Reading) -> Result<User, Mistake> {
+    pub fn read_back(&self, options: &RuleOptions) -> Result<User, RuleError> {
         let closes_early = |selector: &Selector| {
             let rules = selector.rules();
             rules.windows(2).any(|pair| pair == b") ")
         };
         let has_blanks = self.selectors.iter().any(Selector::has_blank_argument);
         if has_blanks || self.selectors[1..].iter().any(closes_early) {
-            return Err(Mistake::Ambiguous);
+            return Err(RuleError::Ambiguous);
         }
-        let reading = Reading {
+        let options = RuleOptions {
             keeps_unknown: true,
-            ..*reading
+            ..*options
         };
-        let user = User::read(&self.name, self.made_at, &self.rules(), &reading);
-        user.map_err(|_| Mistake::Ambiguous)
+        let user = User::read(&self.name, self.made_at, &self.rules(), &options);
+        user.map_err(|_| RuleError::Ambiguous)
     }
 
     pub fn name(&self) -> &[u8] {
@@ -157,19 +158,19 @@ impl User {
 
     /// Whether it needs no password.
     pub fn takes_any(&self) -> bool {
-        self.takes_any
+        self.nopass
     }
 
     /// Whether a connection is this user without a word.
     pub fn is_open(&self) -> bool {
-        self.is_on && self.takes_any
+        self.is_on && self.nopass
     }
 
     /// Whether this is a password of the user, which is on. O(passwords), in constant time for each.
     pub fn takes(&self, password: &Password) -> bool {
         let known = self.passwords.iter();
-        let is_known = known.fold(false, |found, one| found | one.is(password));
-        self.is_on && (self.takes_any || is_known)
+        let is_known = known.fold(false, |found, one| found | one.constant_time_eq(password));
+        self.is_on && (self.nopass || is_known)
     }
 
     pub fn selectors(&self) -> &[Selector] {
@@ -185,7 +186,7 @@ impl User {
     /// What `ACL GETUSER` shows as flags.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_on { "on" } else { "off" }];
-        if self.takes_any {
+        if self.nopass {
             flags.push("nopass");
         }
         flags.push(match self.skips_checks {
@@ -207,10 +208,10 @@ impl User {
         }
         for (at, selector) in self.selectors.iter().enumerate() {
             rules.push(b' ');
-            let own = selector.rules();
+            let text = selector.rules();
             match at {
-                0 => rules.extend_from_slice(&own),
-                _ => rules.extend_from_slice(&[b"(", &own[..], b")"].concat()),
+                0 => rules.extend_from_slice(&text),
+                _ => rules.extend_from_slice(&[b"(", &text[..], b")"].concat()),
             }
         }
         rules
@@ -227,9 +228,9 @@ pub fn without_clear_text(rule: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(format!("{mark}{}", Password::of(text)).into_bytes())
 }
 
-fn password_of(rule: &[u8]) -> Result<Password, Mistake> {
+fn password_of(rule: &[u8]) -> Result<Password, RuleError> {
     let digits = without_clear_text(rule);
-    Password::from_digits(&digits[1..]).ok_or(Mistake::NoHash)
+    Password::from_hex(&digits[1..]).ok_or(RuleError::InvalidHash)
 }
 
 pub(super) fn words(rules: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -246,7 +247,7 @@ pub fn is_name(name: &[u8]) -> bool {
 ///
 /// # Errors
 /// The word that opens parentheses which nothing closes.
-pub fn merged<'w>(words: &[&'w [u8]]) -> Result<Vec<Vec<u8>>, &'w [u8]> {
+pub fn join_selectors<'w>(words: &[&'w [u8]]) -> Result<Vec<Vec<u8>>, &'w [u8]> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
     let mut open = None;
     for word in words {

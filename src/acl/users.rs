@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{CommandSet, Named, Reading, User};
+use super::{CommandSet, RuleOptions, RuleTarget, User};
 
 /// The name of the user that every connection is at first.
 pub const DEFAULT: &[u8] = b"default";
@@ -23,8 +23,8 @@ struct Entry {
 }
 
 /// For rules that name no command.
-const NAMELESS: Reading = Reading {
-    names: |_| Ok(Named::Commands(CommandSet::NONE)),
+const NO_COMMANDS: RuleOptions = RuleOptions {
+    names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
     all_channels: false,
     keeps_unknown: true,
 };
@@ -32,7 +32,7 @@ const NAMELESS: Reading = Reading {
 impl Default for Users {
     /// Those of a server that has heard of none.
     fn default() -> Self {
-        Users::of(std::iter::empty(), None, &NAMELESS)
+        Users::of(std::iter::empty(), None, &NO_COMMANDS)
     }
 }
 
@@ -53,12 +53,12 @@ impl User {
     }
 
     /// Whoever cannot be read may do nothing.
-    fn of_row(name: &[u8], row: &[u8], reading: &Reading) -> User {
+    fn of_row(name: &[u8], row: &[u8], options: &RuleOptions) -> User {
         let Some((head, rules)) = row.split_first_chunk::<HEAD_BYTES>() else {
             return User::new(name, 0, false);
         };
         let (made_at, changed_ms) = (number(&head[..8]), number(&head[8..]));
-        let user = User::read(name, made_at, rules, reading);
+        let user = User::read(name, made_at, rules, options);
         let user = user.unwrap_or_else(|_| User::new(name, made_at, false));
         user.changed_at(changed_ms)
     }
@@ -75,7 +75,7 @@ impl Users {
     pub fn of<'r>(
         rows: impl Iterator<Item = (&'r [u8], &'r Arc<[u8]>)>,
         before: Option<&Users>,
-        reading: &Reading,
+        options: &RuleOptions,
     ) -> Users {
         let before = |name: &[u8], row: Option<&Arc<[u8]>>| {
             let known = before?.all.get(name)?;
@@ -87,7 +87,7 @@ impl Users {
         };
         let mut all = BTreeMap::new();
         for (name, row) in rows {
-            let read = || User::of_row(name, row, reading).into();
+            let read = || User::of_row(name, row, options).into();
             let user = before(name, Some(row)).unwrap_or_else(read);
             let row = Some(row.clone());
             all.insert(name.into(), Entry { row, user });
@@ -95,7 +95,7 @@ impl Users {
         let first = || Entry {
             row: None,
             user: before(DEFAULT, None)
-                .unwrap_or_else(|| User::unrestricted(DEFAULT, reading).into()),
+                .unwrap_or_else(|| User::unrestricted(DEFAULT, options).into()),
         };
         let default = all.entry(DEFAULT.into()).or_insert_with(first);
         let default = default.user.clone();

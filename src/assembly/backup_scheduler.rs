@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
 
-use crate::backup_store::{self, Copied, Location, Stored};
+use crate::backup_store::{self, Copied, Location, StoredBackup};
 use crate::clock;
 use crate::config::{BackupPlan, Config};
 use crate::metrics::BackupInfo;
@@ -24,7 +24,7 @@ use crate::sync::{Mutex, unpoisoned};
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a node waits that does not lead, at most, before it makes what the leader may be making.
-const LATE_MAX_S: u64 = 3600;
+const TAKEOVER_DELAY_MAX_S: u64 = 3600;
 
 /// How often a node that waits for another's backup looks whether it is there, in seconds.
 const POLL_S: u64 = 60;
@@ -42,10 +42,10 @@ pub(crate) struct BackupScheduler {
 #[derive(Default)]
 struct State {
     plan: Option<BackupPlan>,
-    leads: bool,
+    is_leader: bool,
     /// Of this node's group.
     slots: SlotRange,
-    asked: Option<SnapshotRequest>,
+    request: Option<SnapshotRequest>,
     info: BackupInfo,
     has_ended: bool,
 }
@@ -77,24 +77,24 @@ impl BackupScheduler {
     }
 
     /// Raft core: whether this node leads, and its group's slots. Answers who waits for its data.
-    pub fn tell(&self, leads: bool, slots: SlotRange) -> Option<SnapshotRequest> {
+    pub fn update(&self, is_leader: bool, slots: SlotRange) -> Option<SnapshotRequest> {
         let mut state = self.state.lock();
-        if std::mem::replace(&mut state.leads, leads) != leads {
+        if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
             self.changed.notify_all();
         }
         if state.slots != slots {
             // A waiting request is for the location of the old slots.
-            (state.slots, state.asked) = (slots, None);
+            (state.slots, state.request) = (slots, None);
             self.changed.notify_all();
         }
-        state.asked.take()
+        state.request.take()
     }
 
     /// `None`: no backups are made.
     pub fn info(&self) -> Option<BackupInfo> {
         let state = self.state.lock();
         state.plan.as_ref().map(|plan| BackupInfo {
-            every_s: plan.every_s,
+            interval_s: plan.interval_s,
             ..state.info.clone()
         })
     }
@@ -102,7 +102,7 @@ impl BackupScheduler {
     /// The node has stopped.
     pub fn end(&self) {
         let mut state = self.state.lock();
-        (state.has_ended, state.asked) = (true, None);
+        (state.has_ended, state.request) = (true, None);
         self.changed.notify_all();
     }
 
@@ -120,77 +120,77 @@ impl BackupScheduler {
     }
 
     fn run(&self) {
-        let (mut known, mut pause) = (None, Duration::ZERO);
+        let (mut last_job, mut pause) = (None, Duration::ZERO);
         let mut deferred = Deferred::default();
-        while let Some(job) = self.await_time(known.as_ref(), pause) {
-            let stepped = self.step(&job, &mut deferred);
+        while let Some(job) = self.await_time(last_job.as_ref(), pause) {
+            let result = self.step(&job, &mut deferred);
             let mut state = self.state.lock();
             state.info.is_running = false;
-            pause = match stepped {
+            pause = match result {
                 // The group was split: start over.
                 Err(_) if state.slots != job.slots => Duration::ZERO,
                 Ok(pause) => pause,
                 // The node ends: nothing is wrong.
                 Err(_) if state.has_ended => return,
                 // The cluster is still forming.
-                Err(why) if why.contains(NOTHING_APPLIED) || why == FORMING => {
+                Err(error) if error.contains(NOTHING_APPLIED) || error == FORMING => {
                     Duration::from_secs(1)
                 }
-                Err(why) => {
-                    if state.info.trouble.as_ref() != Some(&why) {
-                        tracing::error!("scheduled backup failed: {why}");
+                Err(error) => {
+                    if state.info.error.as_ref() != Some(&error) {
+                        tracing::error!("scheduled backup failed: {error}");
                     }
-                    state.info.trouble = Some(why);
+                    state.info.error = Some(error);
                     RETRY_AFTER
                 }
             };
-            known = Some(job);
+            last_job = Some(job);
         }
     }
 
     /// Waits so long, or until the job is another one. `None`: the node ends.
-    fn await_time(&self, known: Option<&Job>, pause: Duration) -> Option<Job> {
-        let begun = Instant::now();
+    fn await_time(&self, last_job: Option<&Job>, pause: Duration) -> Option<Job> {
+        let started = Instant::now();
         let mut state = self.state.lock();
         loop {
-            let left = pause.saturating_sub(begun.elapsed());
+            let remaining = pause.saturating_sub(started.elapsed());
             let plan = state.plan.clone().filter(|_| !state.has_ended)?;
             let job = Job {
                 plan,
                 slots: state.slots,
-                leads_group: state.leads && state.slots != SlotRange::ALL,
+                leads_group: state.is_leader && state.slots != SlotRange::ALL,
             };
-            if known.is_some_and(|known| known.slots != job.slots) {
+            if last_job.is_some_and(|last_job| last_job.slots != job.slots) {
                 (state.info.last_ms, state.info.last_bytes) = (0, 0);
             }
-            if left.is_zero() || known.is_some_and(|known| *known != job) {
+            if remaining.is_zero() || last_job.is_some_and(|last_job| *last_job != job) {
                 return Some(job);
             }
-            state = unpoisoned(self.changed.wait_timeout(state, left)).0;
+            state = unpoisoned(self.changed.wait_timeout(state, remaining)).0;
         }
     }
 
     /// Makes a backup if one is due. Answers after how long to look again.
     fn step(&self, job: &Job, deferred: &mut Deferred) -> Result<Duration, String> {
         let Job { plan, slots, .. } = job;
-        let root = Location::at(&plan.place)?;
+        let root = Location::parse(&plan.destination)?;
         let location = root.of_group(*slots);
         let now_s = clock::now_ms() / 1000;
-        let begun_s = now_s - now_s % plan.every_s;
-        let next = Duration::from_secs(begun_s + plan.every_s - now_s);
+        let start_s = now_s - now_s % plan.interval_s;
+        let next = Duration::from_secs(start_s + plan.interval_s - now_s);
         let stored = location.dated()?;
-        let newest = self.observe(&stored, now_s, begun_s + plan.every_s);
-        if newest.is_some_and(|newest| newest.begun_s >= begun_s) {
-            self.state.lock().info.trouble = None;
+        let newest = self.observe(&stored, now_s, start_s + plan.interval_s);
+        if newest.is_some_and(|newest| newest.started_s >= start_s) {
+            self.state.lock().info.error = None;
             return Ok(next);
         }
-        if deferred.period_s != begun_s {
-            let late_s = (plan.every_s / 4).min(LATE_MAX_S);
+        if deferred.period_s != start_s {
+            let delay_s = (plan.interval_s / 4).min(TAKEOVER_DELAY_MAX_S);
             // Not all others at once.
-            let wait_s = late_s / 2 + rand::random::<u64>() % (late_s / 2 + 1);
-            (deferred.period_s, deferred.until_s) = (begun_s, now_s + wait_s);
+            let wait_s = delay_s / 2 + rand::random::<u64>() % (delay_s / 2 + 1);
+            (deferred.period_s, deferred.until_s) = (start_s, now_s + wait_s);
         }
-        if !self.state.lock().leads && now_s < deferred.until_s {
+        if !self.state.lock().is_leader && now_s < deferred.until_s {
             return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
         }
         let name = backup_store::name(now_s);
@@ -198,7 +198,7 @@ impl BackupScheduler {
         tracing::info!("backup {}: {copied}", location.path(&name).display());
         let mut state = self.state.lock();
         state.info.last_ms = clock::now_ms();
-        (state.info.last_bytes, state.info.trouble) = (copied.bytes, None);
+        (state.info.last_bytes, state.info.error) = (copied.bytes, None);
         drop(state);
         if plan.keep > 0 {
             root.prune(*slots, plan.keep, &name)?;
@@ -208,7 +208,12 @@ impl BackupScheduler {
 
     /// Records what the location holds, also from before a restart or from other nodes. Returns the newest backup
     /// that is dated before the end of this period, and not in the future.
-    fn observe<'s>(&self, stored: &'s [Stored], now_s: u64, end_s: u64) -> Option<&'s Stored> {
+    fn observe<'s>(
+        &self,
+        stored: &'s [StoredBackup],
+        now_s: u64,
+        end_s: u64,
+    ) -> Option<&'s StoredBackup> {
         let (future, past): (Vec<_>, Vec<_>) = stored.iter().partition(|one| one.is_future(now_s));
         let info = &mut self.state.lock().info;
         let reported = std::mem::replace(&mut info.future_files, future.len() as u64);
@@ -216,30 +221,30 @@ impl BackupScheduler {
             tracing::warn!(
                 "backup {} is dated in the future, so the schedule and backup-keep ignore it: check the \
                  clocks, then rename or delete it",
-                backup_store::name(latest.begun_s)
+                backup_store::name(latest.started_s)
             );
         }
         if info.last_ms / 1000 > now_s {
             // The clock was set back.
             (info.last_ms, info.last_bytes) = (0, 0);
         }
-        let newest = past.into_iter().rfind(|one| one.begun_s < end_s)?;
-        if newest.begun_s * 1000 > info.last_ms {
-            (info.last_ms, info.last_bytes) = (newest.begun_s * 1000, newest.bytes);
+        let newest = past.into_iter().rfind(|one| one.started_s < end_s)?;
+        if newest.started_s * 1000 > info.last_ms {
+            (info.last_ms, info.last_bytes) = (newest.started_s * 1000, newest.bytes);
         }
         Some(newest)
     }
 
     fn copy(&self, location: &Location, name: &str, slots: SlotRange) -> Result<Copied, String> {
-        let (asked, given) = bounded(1);
+        let (request, response) = bounded(1);
         let mut state = self.state.lock();
         if state.has_ended || state.slots != slots {
             return Err("the node has stopped, or its group was split".into());
         }
-        (state.info.is_running, state.asked) = (true, Some(asked));
+        (state.info.is_running, state.request) = (true, Some(request));
         drop(state);
-        let given = given.recv().map_err(|_| "the node has stopped")?;
-        location.write(name, PipeReader::from(given?))
+        let response = response.recv().map_err(|_| "the node has stopped")?;
+        location.write(name, PipeReader::from(response?))
     }
 }
 
@@ -248,9 +253,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_of_a_fast_clock_is_not_the_newest_after_the_clock_is_set_back() {
+    fn a_future_dated_backup_is_ignored_after_the_clock_is_set_back() {
         let scheduler = BackupScheduler::default();
-        let stored = [1000, 1100, 9000].map(|begun_s| Stored { begun_s, bytes: 1 });
+        let stored = [1000, 1100, 9000].map(|start_s| StoredBackup {
+            started_s: start_s,
+            bytes: 1,
+        });
         for (now_s, end_s, newest_s, future_files) in [
             (9000, 9060, 9000, 0),
             // A small skew is not reported, and covers no earlier period either.
@@ -259,7 +267,10 @@ mod tests {
         ] {
             let newest = scheduler.observe(&stored, now_s, end_s).unwrap();
             let info = &scheduler.state.lock().info;
-            assert_eq!((newest.begun_s, info.last_ms), (newest_s, newest_s * 1000));
+            assert_eq!(
+                (newest.started_s, info.last_ms),
+                (newest_s, newest_s * 1000)
+            );
             assert_eq!(info.future_files, future_files);
         }
     }

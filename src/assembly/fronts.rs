@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::acl::{User, Users};
-use crate::client::{Client, ClientView, Clients, FollowReport, Wait};
+use crate::client::{Client, ClientView, Clients, SourceLinkStatus, Wait};
 use crate::config::{Config, Name};
 use crate::inprocess::{CALL, CallSlots};
 use crate::metrics::{BackupInfo, Counters};
@@ -44,7 +44,7 @@ impl Publisher {
     }
 
     fn is_stale(&self, engine: &Engine) -> bool {
-        self.state.leads() != engine.leads() || !Arc::ptr_eq(&self.users, engine.users())
+        self.state.is_leader() != engine.leads() || !Arc::ptr_eq(&self.users, engine.users())
     }
 
     fn publish(&mut self, engine: &Engine) {
@@ -68,9 +68,9 @@ impl Clients for Fronts {
         }
     }
 
-    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>)) {
-        self.connections.each(show);
-        self.calls.each(show);
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        self.connections.each(visit);
+        self.calls.each(visit);
     }
 
     fn count(&self, counters: &mut Counters) {
@@ -85,35 +85,35 @@ impl Clients for Fronts {
         }
     }
 
-    fn take_left(&mut self) -> Vec<Wait> {
-        let mut left = self.connections.take_left();
-        left.append(&mut self.calls.take_left());
-        left
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        let mut waits = self.connections.take_cancelled_waits();
+        waits.append(&mut self.calls.take_cancelled_waits());
+        waits
     }
 
     #[inline]
-    fn listener(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
+    fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
         match id & CALL {
-            0 => self.connections.listener(id, bytes),
+            0 => self.connections.push_target(id, bytes),
             // Calls take replies alone.
             _ => None,
         }
     }
 
-    fn take_gone(&mut self) -> Vec<u64> {
-        self.connections.take_gone()
+    fn take_closed(&mut self) -> Vec<u64> {
+        self.connections.take_closed()
     }
 
-    fn take_default_user(&mut self, user: Option<&User>) {
-        self.connections.take_default_user(user);
+    fn set_default_user(&mut self, user: Option<&User>) {
+        self.connections.set_default_user(user);
     }
 
-    fn threads(&self) -> (Option<FollowReport>, Option<BackupInfo>) {
+    fn background_status(&self) -> (Option<SourceLinkStatus>, Option<BackupInfo>) {
         let Some(Publisher { state, .. }) = &self.publisher else {
             return (None, None);
         };
         // Only the leader replicates from a source.
-        let report = state.leads().then(|| state.replicaof.report());
+        let report = state.is_leader().then(|| state.replicaof.report());
         (report, state.backups.info())
     }
 
@@ -167,13 +167,13 @@ impl Front for Fronts {
         }
         self.calls.tick(ring, engine);
         if let Some(lifecycle) = self.starting.take() {
-            lifecycle.core_began();
+            lifecycle.core_started();
         }
     }
 
-    fn close(&mut self, ring: &Ring, is_patient: bool) {
-        self.connections.close(ring, is_patient);
-        self.calls.close(ring, is_patient);
+    fn close(&mut self, ring: &Ring, is_graceful: bool) {
+        self.connections.close(ring, is_graceful);
+        self.calls.close(ring, is_graceful);
     }
 
     fn abandon(&mut self) {

@@ -12,13 +12,13 @@ use crate::sync::{Mutex, block_on, unpoisoned};
 #[derive(Default)]
 pub(crate) struct Lifecycle {
     state: Mutex<State>,
-    begun: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     /// Cores that have made a turn.
-    cores_begun: usize,
+    cores_started: usize,
     /// How it ended, or the error's text.
     ended: Option<Result<(), String>>,
     /// Who waits for the end, by a number each.
@@ -28,24 +28,24 @@ struct State {
 
 impl Lifecycle {
     /// A core has made its first turn.
-    pub fn core_began(&self) {
-        self.state.lock().cores_begun += 1;
-        self.begun.notify_all();
+    pub fn core_started(&self) {
+        self.state.lock().cores_started += 1;
+        self.changed.notify_all();
     }
 
     /// Waits until `cores` cores have begun.
     ///
     /// # Errors
     /// The node has ended instead.
-    pub fn wait_begun(&self, cores: usize) -> Result<(), Fatal> {
+    pub fn wait_started(&self, cores: usize) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         loop {
             match &state.ended {
-                Some(Err(why)) => return Err(Fatal::Setup(why.clone())),
+                Some(Err(error)) => return Err(Fatal::Setup(error.clone())),
                 Some(Ok(())) => return Err(Fatal::Setup("the node was stopped".into())),
-                None if state.cores_begun == cores => return Ok(()),
+                None if state.cores_started == cores => return Ok(()),
                 None => {
-                    state = unpoisoned(self.begun.wait(state));
+                    state = unpoisoned(self.changed.wait(state));
                 }
             }
         }
@@ -57,7 +57,7 @@ impl Lifecycle {
         state.ended = Some(result);
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
-        self.begun.notify_all();
+        self.changed.notify_all();
         waiting.into_iter().for_each(|(_, waker)| waker.wake());
     }
 

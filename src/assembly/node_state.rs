@@ -8,7 +8,7 @@ use crate::acl::Users;
 use crate::config::Config;
 use crate::node::{ClusterCounters, ClusterView, DigestView, Engine, Indexes};
 use crate::raft::Role;
-use crate::server::Everywhere;
+use crate::server::SharedClients;
 use crate::slot::SlotRange;
 use crate::sync::Mutex;
 
@@ -17,7 +17,7 @@ use super::replicaof_thread::ReplicaofState;
 
 /// How the Raft core saw the cluster last.
 pub(crate) struct NodeState {
-    leads: AtomicBool,
+    is_leader: AtomicBool,
     is_loading: AtomicBool,
     /// Its group's slots, and whether it is going to a new group.
     slots: Mutex<(SlotRange, bool)>,
@@ -25,21 +25,21 @@ pub(crate) struct NodeState {
     pub replicaof: Arc<ReplicaofState>,
     pub backups: Arc<BackupScheduler>,
     /// The clients' connections.
-    pub everywhere: Everywhere,
+    pub connections: SharedClients,
     users: Mutex<Arc<Users>>,
     /// To be woken when there is another view.
-    watching: Mutex<Vec<Waker>>,
+    watchers: Mutex<Vec<Waker>>,
 }
 
 impl Default for NodeState {
     fn default() -> Self {
         NodeState {
-            leads: AtomicBool::new(false),
+            is_leader: AtomicBool::new(false),
             is_loading: AtomicBool::new(true),
             slots: Mutex::default(),
             replicaof: Arc::default(),
             backups: Arc::default(),
-            everywhere: Everywhere::default(),
+            connections: SharedClients::default(),
             view: Mutex::new(ClusterView {
                 memory_limit: (0, 0),
                 node_id: 0,
@@ -60,7 +60,7 @@ impl Default for NodeState {
                 failure: None,
             }),
             users: Mutex::default(),
-            watching: Mutex::default(),
+            watchers: Mutex::default(),
         }
     }
 }
@@ -69,7 +69,7 @@ impl NodeState {
     /// Publishes the Raft core's state, and hands the backup scheduler a snapshot if it waits for one
     /// and the node `serves`.
     pub fn publish(&self, engine: &Engine, serves: bool) {
-        let leads = engine.leads();
+        let is_leader = engine.leads();
         self.users.lock().clone_from(engine.users());
         self.is_loading
             .store(engine.is_loading(), Ordering::Release);
@@ -77,12 +77,12 @@ impl NodeState {
             *self.view.lock() = view;
         }
         *self.slots.lock() = (engine.slots(), engine.is_changing_group());
-        self.leads.store(leads, Ordering::Release);
+        self.is_leader.store(is_leader, Ordering::Release);
         self.wake();
         self.replicaof
-            .tell(leads, engine.source(), engine.cluster_version());
+            .update(is_leader, engine.source(), engine.cluster_version());
         let serves = serves && engine.slots().count() > 0;
-        if serves && let Some(request) = self.backups.tell(leads, engine.slots()) {
+        if serves && let Some(request) = self.backups.update(is_leader, engine.slots()) {
             // The send fails only if the scheduler has ended.
             engine.back_up(move |pipe| drop(request.send(pipe)));
         }
@@ -96,31 +96,31 @@ impl NodeState {
 
     /// Wakes `waker` once there is another view, or the node has stopped.
     pub fn wake_at_next(&self, waker: &Waker) {
-        let mut watching = self.watching.lock();
-        if !watching.iter().any(|other| other.will_wake(waker)) {
-            watching.push(waker.clone());
+        let mut watchers = self.watchers.lock();
+        if !watchers.iter().any(|other| other.will_wake(waker)) {
+            watchers.push(waker.clone());
         }
     }
 
     fn wake(&self) {
         // A waker may do anything: it is called without the lock.
-        let watching = std::mem::take(&mut *self.watching.lock());
-        watching.into_iter().for_each(Waker::wake);
+        let watchers = std::mem::take(&mut *self.watchers.lock());
+        watchers.into_iter().for_each(Waker::wake);
     }
 
     /// The node has stopped.
     pub fn end(&self) {
         let mut view = self.view.lock();
         (view.role, view.leader_id, view.has_quorum) = (Role::Down, None, false);
-        self.leads.store(false, Ordering::Release);
+        self.is_leader.store(false, Ordering::Release);
         self.replicaof.end();
         self.backups.end();
         drop(view);
         self.wake();
     }
 
-    pub fn leads(&self) -> bool {
-        self.leads.load(Ordering::Acquire)
+    pub fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::Acquire)
     }
 
     /// See [`Engine::is_loading`].
@@ -134,7 +134,7 @@ impl NodeState {
     }
 
     /// Whether `group` has split off without this node.
-    pub fn is_left_by(&self, group: u64) -> bool {
+    pub fn has_split_off(&self, group: u64) -> bool {
         let (slots, is_changing) = *self.slots.lock();
         !is_changing && slots != SlotRange::ALL && group >= u64::from(slots.end)
     }

@@ -5,14 +5,14 @@ use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
 use crate::catalog::{Dropped, Source};
-use crate::client::FollowReport;
-use crate::command::FOLLOW;
+use crate::client::SourceLinkStatus;
+use crate::command::SOURCE_BATCH;
 use crate::config::{Config, Durability};
 use crate::inprocess::{Call, CallQueue, Origin, Reply, Request};
-use crate::replicaof::{Applied, Cluster, follow_sources};
+use crate::replicaof::{Applied, Cluster, run_replication};
 use crate::resp_client::Endpoint;
 use crate::sync::{Mutex, unpoisoned};
-use crate::tls::{self, Shown};
+use crate::tls::{self, ClientIdentity};
 
 /// What the thread and the Raft core tell each other.
 #[derive(Default)]
@@ -23,21 +23,21 @@ pub(crate) struct ReplicaofState {
 
 #[derive(Default)]
 struct State {
-    leads: bool,
+    is_leader: bool,
     source: Option<Arc<Source>>,
     cluster_version: u16,
     config: Config,
-    report: FollowReport,
+    report: SourceLinkStatus,
     has_ended: bool,
 }
 
 impl ReplicaofState {
     /// Raft core: whether this node leads, and what the catalog says.
-    pub fn tell(&self, leads: bool, source: Option<&Source>, cluster_version: u16) {
+    pub fn update(&self, is_leader: bool, source: Option<&Source>, cluster_version: u16) {
         let mut state = self.state.lock();
         state.cluster_version = cluster_version;
-        if state.leads != leads || state.source.as_deref() != source {
-            state.leads = leads;
+        if state.is_leader != is_leader || state.source.as_deref() != source {
+            state.is_leader = is_leader;
             state.source = source.cloned().map(Arc::new);
             self.changed.notify_all();
         }
@@ -47,7 +47,7 @@ impl ReplicaofState {
         self.state.lock().config = config.clone();
     }
 
-    pub fn report(&self) -> FollowReport {
+    pub fn report(&self) -> SourceLinkStatus {
         self.state.lock().report.clone()
     }
 
@@ -72,26 +72,26 @@ impl ReplicaofThread {
     /// The system has no thread.
     pub fn spawn(self) -> std::io::Result<()> {
         let thread = std::thread::Builder::new().name("follow".into());
-        thread.spawn(move || follow_sources(&self)).map(drop)
+        thread.spawn(move || run_replication(&self)).map(drop)
     }
 }
 
 impl Cluster for ReplicaofThread {
     fn await_source(&self, at_least: Duration) -> Option<Arc<Source>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut state = self.replicaof.state.lock();
         let number = state.source.as_ref().map(|source| source.number);
         loop {
-            let left = at_least.saturating_sub(begun.elapsed());
+            let remaining = at_least.saturating_sub(started.elapsed());
             let source = state.source.clone();
-            let source = source.filter(|source| state.leads && source.is_followed());
+            let source = source.filter(|source| state.is_leader && source.is_active());
             let waited = match source {
                 _ if state.has_ended => return None,
                 // The backoff does not apply to a new source.
-                Some(source) if left.is_zero() || Some(source.number) != number => {
+                Some(source) if remaining.is_zero() || Some(source.number) != number => {
                     return Some(source);
                 }
-                Some(_) => self.replicaof.changed.wait_timeout(state, left),
+                Some(_) => self.replicaof.changed.wait_timeout(state, remaining),
                 None => {
                     state = unpoisoned(self.replicaof.changed.wait(state));
                     continue;
@@ -101,10 +101,10 @@ impl Cluster for ReplicaofThread {
         }
     }
 
-    fn still_follows(&self, source: &Source) -> bool {
+    fn should_replicate(&self, source: &Source) -> bool {
         let state = self.replicaof.state.lock();
-        let is_same = |now: &Arc<Source>| now.number == source.number && now.is_followed();
-        state.leads && !state.has_ended && state.source.as_ref().is_some_and(is_same)
+        let is_same = |now: &Arc<Source>| now.number == source.number && now.is_active();
+        state.is_leader && !state.has_ended && state.source.as_ref().is_some_and(is_same)
     }
 
     fn version(&self) -> u16 {
@@ -126,26 +126,24 @@ impl Cluster for ReplicaofThread {
             tls: None,
         };
         if config.source_encrypts() {
-            let texts = config.client_tls();
-            let given =
+            let settings = config.client_tls();
+            let non_empty =
                 |text| Some(Path::new(text)).filter(|path: &&Path| !path.as_os_str().is_empty());
-            let shown = given(texts.certificate).zip(given(texts.key));
-            let shown = shown.map(|(certificate, key)| Shown {
+            let identity = non_empty(settings.certificate).zip(non_empty(settings.key));
+            let identity = identity.map(|(certificate, key)| ClientIdentity {
                 certificate,
                 key,
-                password: texts.key_password,
+                password: settings.key_password,
             });
-            let (file, folder) = (
-                given(texts.authorities_file),
-                given(texts.authorities_folder),
-            );
-            endpoint.tls = Some(tls::client(file, folder, shown)?);
+            let (file, folder) = (non_empty(settings.ca_file), non_empty(settings.ca_dir));
+            endpoint.tls = Some(tls::client(file, folder, identity)?);
         }
         Ok(endpoint)
     }
 
-    fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String> {
-        let request = Request::internal(FOLLOW, arguments).map_err(|error| error.to_string())?;
+    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String> {
+        let request =
+            Request::internal(SOURCE_BATCH, arguments).map_err(|error| error.to_string())?;
         let level = match is_durable {
             true => Durability::High,
             false => Durability::Low,
@@ -166,7 +164,7 @@ impl Cluster for ReplicaofThread {
         })
     }
 
-    fn report(&self, change: &mut dyn FnMut(&mut FollowReport)) {
+    fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus)) {
         change(&mut self.replicaof.state.lock().report);
     }
 }

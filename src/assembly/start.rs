@@ -58,7 +58,7 @@ pub(crate) struct Handle {
 impl Handle {
     pub fn stop(&self) {
         // The send fails only if the node has already stopped.
-        let _ = self.events.send(node::Event::StopAsked);
+        let _ = self.events.send(node::Event::StopRequested);
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         let serving = (0..layout.cores).filter(|core| layout.shard_on(*core).is_some());
         let serving: Vec<usize> = serving.collect();
         let node_state = node_state.clone();
-        let (limits, everywhere) = (Limits::of(&config), node_state.everywhere.clone());
+        let (limits, shared) = (Limits::of(&config), node_state.connections.clone());
         move |core: usize| {
             // Raft's own core leaves connections to the others.
             let listeners = match layout.shard_on(core) {
@@ -103,12 +103,12 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
                 }
                 None => Vec::new(),
             };
-            let own = handoffs[core].clone();
+            let handoff = handoffs[core].clone();
             let (limits, service) = (limits.clone(), service.clone());
             let is_raft_core = core == layout.raft_core;
             Ok(Fronts {
-                connections: Connections::new(listeners, own, limits, everywhere.clone(), service),
-                calls: CallSlots::new(queues[core].clone(), everywhere.clone()),
+                connections: Connections::new(listeners, handoff, limits, shared.clone(), service),
+                calls: CallSlots::new(queues[core].clone(), shared.clone()),
                 publisher: is_raft_core.then(|| Publisher::new(node_state.clone())),
                 starting: Some(lifecycle.clone()),
             })
@@ -120,11 +120,11 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         queues[core].connect(doorbell.clone());
         handoffs[core].connect(doorbell.clone());
     }
-    let following = ReplicaofThread {
+    let replication = ReplicaofThread {
         replicaof: node_state.replicaof.clone(),
         queue: queues[layout.core_of(0)].clone(),
     };
-    let spawned = following.spawn();
+    let spawned = replication.spawn();
     spawned.map_err(|error| Fatal::Setup(format!("cannot spawn the REPLICAOF thread: {error}")))?;
     let spawned = node_state.backups.spawn();
     spawned.map_err(|error| Fatal::Setup(format!("cannot spawn the backup thread: {error}")))?;
@@ -182,7 +182,7 @@ impl Running {
         self.node_state.backups.end();
         self.lifecycle.end(match &result {
             Ok(()) => Ok(()),
-            Err(why) => Err(why.to_string()),
+            Err(error) => Err(error.to_string()),
         });
         result
     }

@@ -24,10 +24,10 @@ use super::{Listing, S3};
 
 /// How often a request is tried again that failed for no reason of its own, and how long.
 const RETRIES: usize = 5;
-const RETRIED_WITHIN: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long nothing may come of a file that is read.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bytes of every part but the last: Cloudflare R2 demands equal parts. One part is held in memory, and the length of a
 /// file is not known in advance, so this bounds it at 880 GB.
@@ -58,7 +58,7 @@ impl Bucket {
         let runtime = runtime.enable_all().build();
         let retry = RetryConfig {
             max_retries: RETRIES,
-            retry_timeout: RETRIED_WITHIN,
+            retry_timeout: RETRY_TIMEOUT,
             ..RetryConfig::default()
         };
         let store = AmazonS3Builder::from_env().with_bucket_name(name);
@@ -67,7 +67,9 @@ impl Bucket {
             .with_http_connector(Transport::from_env());
         Ok(Arc::new(Bucket {
             name: name.into(),
-            store: store.build().map_err(|error| named(&said(&error)))?,
+            store: store
+                .build()
+                .map_err(|error| named(&format_error(&error)))?,
             runtime: runtime.map_err(|error| named(&error))?,
         }))
     }
@@ -91,11 +93,11 @@ impl Bucket {
     fn list_prefix(&self, prefix: &Key) -> Result<Listing, String> {
         let listed = self.store.list_with_delimiter(Some(prefix));
         let listed = self.runtime.block_on(listed);
-        let listed = listed.map_err(|error| said(&error))?;
+        let listed = listed.map_err(|error| format_error(&error))?;
         let folders = listed.common_prefixes.iter();
-        let folders = folders.filter_map(|one| Some((one.filename()?.into(), 0)));
+        let folders = folders.filter_map(|item| Some((item.filename()?.into(), 0)));
         let files = listed.objects.iter();
-        let files = files.filter_map(|one| Some((one.location.filename()?.into(), one.size)));
+        let files = files.filter_map(|item| Some((item.location.filename()?.into(), item.size)));
         Ok(folders.chain(files).collect())
     }
 
@@ -104,7 +106,7 @@ impl Bucket {
         let legacy = legacy_key(folder, name).filter(exists);
         let key = legacy.unwrap_or_else(|| key(folder, name));
         let removed = self.runtime.block_on(self.store.delete(&key));
-        removed.map_err(|error| said(&error))
+        removed.map_err(|error| format_error(&error))
     }
 
     pub fn read(self: Arc<Self>, folder: &str, name: &str) -> Result<Download, String> {
@@ -118,7 +120,7 @@ impl Bucket {
             (found, _) => found,
         };
         Ok(Download {
-            stream: found.map_err(|error| said(&error))?.into_stream(),
+            stream: found.map_err(|error| format_error(&error))?.into_stream(),
             chunk: Bytes::new(),
             bucket: self,
         })
@@ -126,12 +128,12 @@ impl Bucket {
 
     pub fn write(self: &Arc<Self>, folder: &str, name: &str) -> Result<Upload, String> {
         let key = key(folder, name);
-        let begun = self.runtime.block_on(self.store.put_multipart(&key));
+        let upload = self.runtime.block_on(self.store.put_multipart(&key));
         Ok(Upload {
-            upload: begun.map_err(|error| said(&error))?,
+            upload: upload.map_err(|error| format_error(&error))?,
             part: new_part(),
             parts: 0,
-            is_whole: false,
+            is_finished: false,
             bucket: self.clone(),
         })
     }
@@ -139,15 +141,15 @@ impl Bucket {
 
 /// An error on one line, without secrets. Its URL may hold the endpoint's login or a web identity token, and after
 /// its message an S3 error document may repeat the request with the session token.
-fn said(error: &object_store::Error) -> String {
+fn format_error(error: &object_store::Error) -> String {
     let text = error.to_string();
     let cut = |tag: &str| Some(&text[..text.find(tag)? + tag.len()]);
     let text = cut("</Message>").or(cut("</Code>")).unwrap_or(&text);
     Vec::from_iter(text.split_whitespace().map(redact)).join(" ")
 }
 
-fn broken(error: object_store::Error) -> io::Error {
-    io::Error::other(said(&error))
+fn to_io_error(error: object_store::Error) -> io::Error {
+    io::Error::other(format_error(&error))
 }
 
 /// The key of a file, or with an empty name the prefix of a folder. Only a segment that the library forbids in a key
@@ -178,9 +180,9 @@ impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
             let stream = &mut self.stream;
-            let next = async { tokio::time::timeout(SILENT_MAX, stream.next()).await };
+            let next = async { tokio::time::timeout(READ_TIMEOUT, stream.next()).await };
             match self.bucket.runtime.block_on(next)? {
-                Some(chunk) => self.chunk = chunk.map_err(broken)?,
+                Some(chunk) => self.chunk = chunk.map_err(to_io_error)?,
                 None => return Ok(0),
             }
         }
@@ -196,20 +198,20 @@ pub struct Upload {
     upload: Box<dyn MultipartUpload>,
     part: PutPayloadMut,
     parts: usize,
-    is_whole: bool,
+    is_finished: bool,
 }
 
 impl Upload {
     fn send(&mut self) -> io::Result<()> {
         if self.parts == PARTS_MAX {
             let gigabytes = PART_BYTES * PARTS_MAX / 1_000_000_000;
-            let why = format!("object too large: the limit is {gigabytes} GB");
-            return Err(io::Error::other(why));
+            let reason = format!("object too large: the limit is {gigabytes} GB");
+            return Err(io::Error::other(reason));
         }
         let part = std::mem::replace(&mut self.part, new_part());
         self.parts += 1;
         let sent = self.upload.put_part(part.freeze());
-        self.bucket.runtime.block_on(sent).map_err(broken)
+        self.bucket.runtime.block_on(sent).map_err(to_io_error)
     }
 }
 
@@ -235,15 +237,15 @@ impl Target for Upload {
             self.send()?;
         }
         let completed = self.bucket.runtime.block_on(self.upload.complete());
-        completed.map_err(broken)?;
-        self.is_whole = true;
+        completed.map_err(to_io_error)?;
+        self.is_finished = true;
         Ok(())
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if !self.is_whole {
+        if !self.is_finished {
             // Where nobody hears it, the bucket's own rules remove what broke off.
             let _ = self.bucket.runtime.block_on(self.upload.abort());
         }

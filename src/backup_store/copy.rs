@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Read};
 
-use crate::rdb::{Damage, FileReader, Item};
+use crate::rdb::{FileReader, Item, RdbError};
 
 use super::file::Target;
 
@@ -24,29 +24,29 @@ impl fmt::Display for Copied {
 }
 
 /// Hands on what is read.
-struct Passing<R> {
+struct TeeReader<R> {
     from: R,
     target: Box<dyn Target>,
     /// Bytes that were read last. They may end behind the file.
     last: Vec<u8>,
-    passed: u64,
+    written_bytes: u64,
     /// Why the target takes no more.
-    refused: Option<io::Error>,
+    write_error: Option<io::Error>,
 }
 
-impl<R: Read> Passing<R> {
-    fn pass(&mut self, count: usize) -> io::Result<()> {
+impl<R: Read> TeeReader<R> {
+    fn write_last(&mut self, count: usize) -> io::Result<()> {
         self.target.write_all(&self.last[..count])?;
-        self.passed += count as u64;
+        self.written_bytes += count as u64;
         Ok(())
     }
 }
 
-impl<R: Read> Read for Passing<R> {
+impl<R: Read> Read for TeeReader<R> {
     /// Whoever asks for more has not seen the end: all that came before belongs to the file.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Err(error) = self.pass(self.last.len()) {
-            self.refused = Some(error);
+        if let Err(error) = self.write_last(self.last.len()) {
+            self.write_error = Some(error);
             return Err(io::ErrorKind::Other.into());
         }
         self.last.clear();
@@ -56,44 +56,44 @@ impl<R: Read> Read for Passing<R> {
     }
 }
 
-/// Copies the file that `from` begins with. `each` gets every item, with the keys and bytes before it.
+/// Copies the file that `from` begins with. `on_item` gets every item, with the keys and bytes before it.
 ///
 /// # Errors
 /// Which of the two sides failed, and why.
 pub fn copy(
     from: impl Read,
     target: Box<dyn Target>,
-    each: &mut dyn FnMut(&Item<'_>, Copied),
+    on_item: &mut dyn FnMut(&Item<'_>, Copied),
 ) -> Result<Copied, String> {
-    let damaged = |damage: Damage| format!("invalid snapshot from the server: {damage}");
-    let passing = Passing {
+    let invalid = |damage: RdbError| format!("invalid snapshot from the server: {damage}");
+    let tee = TeeReader {
         from,
         target,
         last: Vec::new(),
-        passed: 0,
-        refused: None,
+        written_bytes: 0,
+        write_error: None,
     };
-    let mut reader = FileReader::new(passing).map_err(damaged)?;
+    let mut reader = FileReader::new(tee).map_err(invalid)?;
     let mut keys = 0;
     let end = loop {
         let bytes = reader.position();
         match reader.next_item() {
             Ok(Item::End) => break Ok(()),
             Ok(item) => {
-                each(&item, Copied { keys, bytes });
+                on_item(&item, Copied { keys, bytes });
                 keys += u64::from(matches!(item, Item::Entry(entry) if !entry.continues));
             }
             Err(damage) => break Err(damage),
         }
     };
     let bytes = reader.position();
-    let (_, mut passing) = reader.into_rest();
-    if let Some(error) = passing.refused {
+    let (_, mut tee) = reader.into_rest();
+    if let Some(error) = tee.write_error {
         return Err(format!("{WRITE_FAILED}: {error}"));
     }
-    end.map_err(damaged)?;
-    let last = (bytes - passing.passed) as usize;
-    let finished = passing.pass(last).and_then(|()| passing.target.finish());
+    end.map_err(invalid)?;
+    let last = (bytes - tee.written_bytes) as usize;
+    let finished = tee.write_last(last).and_then(|()| tee.target.finish());
     finished.map_err(|error| format!("{WRITE_FAILED}: {error}"))?;
     Ok(Copied { keys, bytes })
 }
@@ -103,32 +103,32 @@ mod tests {
     use std::io::Cursor;
 
     use super::super::Location;
-    use crate::rdb::{FileWriter, Form};
+    use crate::rdb::{FileWriter, RdbFormat};
     use crate::value::{Kind, Text};
 
     fn file() -> Vec<u8> {
-        let mut writer = FileWriter::new(Form::Plain, false, &[]);
+        let mut writer = FileWriter::new(RdbFormat::Plain, false, &[]);
         let value = Text::value(b"value").into_value();
         writer.entry(0, b"key", 0, value.view());
         writer.finish()
     }
 
     #[test]
-    fn only_what_is_whole_arrives() {
+    fn only_a_complete_valid_file_is_stored() {
         let folder = tempfile::tempdir().unwrap();
-        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
-        let whole = file();
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        let intact = file();
         let write = |bytes: &[u8]| location.write("a.rdb", Cursor::new(bytes));
-        let copied = write(&[&whole[..], b"what follows"].concat()).unwrap();
-        assert_eq!((copied.keys, copied.bytes), (1, whole.len() as u64));
+        let copied = write(&[&intact[..], b"what follows"].concat()).unwrap();
+        assert_eq!((copied.keys, copied.bytes), (1, intact.len() as u64));
         let path = folder.path().join("a.rdb");
-        assert_eq!(std::fs::read(&path).unwrap(), whole);
+        assert_eq!(std::fs::read(&path).unwrap(), intact);
 
-        let mut damaged = whole.clone();
-        damaged[14] ^= 1;
-        for bytes in [&whole[..whole.len() - 1], &damaged, b""] {
+        let mut invalid = intact.clone();
+        invalid[14] ^= 1;
+        for bytes in [&intact[..intact.len() - 1], &invalid, b""] {
             write(bytes).unwrap_err();
-            assert_eq!(std::fs::read(&path).unwrap(), whole);
+            assert_eq!(std::fs::read(&path).unwrap(), intact);
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
     }

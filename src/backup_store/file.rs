@@ -33,7 +33,7 @@ pub enum Access {
 pub struct LocalFile {
     file: BufWriter<File>,
     path: PathBuf,
-    is_whole: bool,
+    is_finished: bool,
 }
 
 impl LocalFile {
@@ -60,17 +60,17 @@ impl LocalFile {
         Ok(LocalFile {
             file: BufWriter::with_capacity(BUFFER_BYTES, file),
             path: path.to_path_buf(),
-            is_whole: false,
+            is_finished: false,
         })
     }
 
     /// Whether the partial name is still this file's: not every file system has locks.
-    fn has_its_name(&self) -> bool {
-        let (own, named) = (
+    fn owns_partial_path(&self) -> bool {
+        let (opened, named) = (
             self.file.get_ref().metadata(),
             fs::metadata(partial(&self.path)),
         );
-        own.is_ok_and(|own| named.is_ok_and(|named| own.ino() == named.ino()))
+        opened.is_ok_and(|opened| named.is_ok_and(|named| opened.ino() == named.ino()))
     }
 }
 
@@ -99,18 +99,18 @@ impl Target for LocalFile {
     fn finish(&mut self) -> io::Result<()> {
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
-        if !self.has_its_name() {
+        if !self.owns_partial_path() {
             return Err(io::Error::other(BUSY));
         }
         fs::rename(partial(&self.path), &self.path)?;
-        self.is_whole = true;
+        self.is_finished = true;
         File::open(folder(&self.path))?.sync_all()
     }
 }
 
 impl Drop for LocalFile {
     fn drop(&mut self) {
-        if !self.is_whole && self.has_its_name() {
+        if !self.is_finished && self.owns_partial_path() {
             let _ = fs::remove_file(partial(&self.path));
         }
     }

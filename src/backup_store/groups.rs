@@ -81,19 +81,19 @@ pub fn common_slots(one: SlotRange, other: SlotRange) -> Option<SlotRange> {
 }
 
 /// A file in the folder of the group with these slots.
-struct Listed {
+struct BackupFile {
     name: String,
     slots: SlotRange,
 }
 
-impl Listed {
+impl BackupFile {
     /// Greater for a later one. Within one second, the smaller range is the later one.
     fn age_order(&self) -> (&str, Reverse<usize>) {
         (&self.name, Reverse(self.slots.count()))
     }
 
     /// Whether each of its slots is in `count` later backups.
-    fn is_superseded(&self, backups: &[Listed], count: usize) -> bool {
+    fn is_superseded(&self, backups: &[BackupFile], count: usize) -> bool {
         let later = backups.iter();
         let later = later.filter(|one| one.age_order() > self.age_order());
         let later: Vec<SlotRange> = later.map(|one| one.slots).collect();
@@ -130,18 +130,18 @@ impl Location {
     }
 
     /// The files of the groups, past and present, that have any of these slots.
-    fn files_with(&self, wanted: SlotRange) -> Result<Vec<Listed>, String> {
+    fn files_with(&self, wanted: SlotRange) -> Result<Vec<BackupFile>, String> {
         let top: Vec<String> = self.list()?.into_keys().collect();
         let parse = |name: &String| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok();
         let mut files = Vec::new();
         for slots in top.iter().filter_map(parse) {
             if slots.overlaps(wanted) && slots != SlotRange::ALL {
                 let names = self.of_group(slots).list()?.into_keys();
-                files.extend(names.map(|name| Listed { name, slots }));
+                files.extend(names.map(|name| BackupFile { name, slots }));
             }
         }
         let slots = SlotRange::ALL;
-        files.extend(top.into_iter().map(|name| Listed { name, slots }));
+        files.extend(top.into_iter().map(|name| BackupFile { name, slots }));
         Ok(files)
     }
 
@@ -159,7 +159,7 @@ impl Location {
         all.sort_by(|one, other| other.age_order().cmp(&one.age_order()));
         all.sort_by_key(|one| one.name > latest);
         let (mut parts, mut taken, mut future) = (Vec::new(), Vec::new(), Vec::new());
-        for Listed { name, slots } in all {
+        for BackupFile { name, slots } in all {
             let offered = common_slots(slots, wanted.unwrap_or_default()).unwrap_or(slots);
             let mut new = slots_without(offered, &taken);
             new.retain(|part| wanted.is_some() || *part == slots);
@@ -174,18 +174,18 @@ impl Location {
         Ok(Newest { parts, future })
     }
 
-    /// Applies the retention after the group with these slots has `made` a backup. Its own backups are pruned to
+    /// Applies the retention after the group with these slots has `created` a backup. Its own backups are pruned to
     /// `count`. An older one of a former group that had any of its slots is removed once each of that backup's slots
     /// is in `count` later ones. The backups of other groups stay.
     ///
     /// # Errors
     /// The location cannot be listed, or a backup cannot be removed.
-    pub fn prune(&self, slots: SlotRange, count: usize, made: &str) -> Result<(), String> {
-        self.of_group(slots).keep(count, made)?;
+    pub fn prune(&self, slots: SlotRange, count: usize, created: &str) -> Result<(), String> {
+        self.of_group(slots).retain_newest(count, created)?;
         let mut former = self.files_with(slots)?;
         former.retain(|one| {
             let name = one.name.strip_suffix(PARTIAL).unwrap_or(&one.name);
-            one.slots != slots && is_backup(name) && name <= made
+            one.slots != slots && is_backup(name) && name <= created
         });
         let span = |one: SlotRange, other: SlotRange| SlotRange {
             start: one.start.min(other.start),
@@ -197,7 +197,7 @@ impl Location {
         let (mut backups, latest) = (self.files_with(affected)?, name(clock::now_ms() / 1000));
         backups.retain(|one| is_backup(&one.name) && one.name <= latest);
         former.retain(|one| one.is_superseded(&backups, count));
-        for Listed { name, slots } in former {
+        for BackupFile { name, slots } in former {
             let location = self.of_group(slots);
             location.remove(&name)?;
             if let Location::Folder(folder) = location
@@ -231,8 +231,8 @@ mod tests {
         }
     }
 
-    fn add(location: &Location, slots: &str, begun_s: u64) -> PathBuf {
-        let path = location.of_group(range(slots)).path(&name(begun_s));
+    fn add(location: &Location, slots: &str, started_s: u64) -> PathBuf {
+        let path = location.of_group(range(slots)).path(&name(started_s));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, "").unwrap();
         path
@@ -242,7 +242,7 @@ mod tests {
     fn a_backup_from_before_a_split_yields_to_a_newer_one() {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
-        let add = |slots, begun_s| add(&location, slots, begun_s);
+        let add = |slots, started_s| add(&location, slots, started_s);
         let newest = || {
             let parts = location.newest(None, 30).unwrap().parts;
             Vec::from_iter(parts.into_iter().map(|(path, _)| path))
@@ -290,9 +290,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
         let old = [("0-16383", 1), ("0-16383", 2), ("100-16383", 3)];
-        let old = old.map(|(slots, begun_s)| add(&location, slots, begun_s));
+        let old = old.map(|(slots, started_s)| add(&location, slots, started_s));
         let future = add(&location, "200-16383", 99_000_000_000);
-        for (slots, begun_s, expected) in [
+        for (slots, started_s, expected) in [
             ("0-99", 4, [false, true, true]),
             ("0-99", 5, [false, true, true]),
             ("100-199", 6, [false, true, true]),
@@ -300,12 +300,12 @@ mod tests {
             ("200-16383", 8, [false, false, true]),
             ("200-16383", 9, [false, false, false]),
         ] {
-            add(&location, slots, begun_s);
-            location.prune(range(slots), 2, &name(begun_s)).unwrap();
+            add(&location, slots, started_s);
+            location.prune(range(slots), 2, &name(started_s)).unwrap();
             assert_eq!(
                 old.each_ref().map(|path| path.exists()),
                 expected,
-                "{begun_s}"
+                "{started_s}"
             );
         }
         assert!(future.exists() && !old[2].parent().unwrap().exists());

@@ -53,8 +53,8 @@ pub use output::Output;
 /// What the name of a bucket begins with.
 const S3: &str = "s3://";
 
-const BEGIN: &str = "quorate-";
-const END: &str = ".rdb";
+const NAME_PREFIX: &str = "quorate-";
+const NAME_SUFFIX: &str = ".rdb";
 
 /// Seconds for which a backup looks for a free name.
 const NAME_ATTEMPTS: usize = 30;
@@ -63,16 +63,16 @@ const NAME_ATTEMPTS: usize = 30;
 type Listing = BTreeMap<String, u64>;
 
 /// A backup that is there.
-pub struct Stored {
+pub struct StoredBackup {
     /// When it began, Unix time in seconds.
-    pub begun_s: u64,
+    pub started_s: u64,
     pub bytes: u64,
 }
 
-impl Stored {
+impl StoredBackup {
     /// Whether a wrong clock has dated it, or `now_s` is wrong.
     pub fn is_future(&self, now_s: u64) -> bool {
-        self.begun_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
+        self.started_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
     }
 }
 
@@ -90,7 +90,7 @@ pub fn is_remote(path: &Path) -> bool {
 /// Credentials in a URL are never used. They would become part of a path, and so of every message about it.
 ///
 /// `@`, `:` and `?` alone are valid in a key, and Ceph names buckets `tenant:bucket`.
-fn refuse_credentials(text: &str) -> Result<(), String> {
+fn reject_credentials(text: &str) -> Result<(), String> {
     const PARAMETERS: [&str; 6] = ["credential", "key", "pass", "secret", "signature", "token"];
     let Some((_, rest)) = text.split_once("://") else {
         return Ok(());
@@ -124,15 +124,15 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
 }
 
 /// What a backup is called that began then (Unix time in seconds): names sort as times do.
-pub fn name(begun_s: u64) -> String {
-    format!("{BEGIN}{}{END}", date(begun_s))
+pub fn name(started_s: u64) -> String {
+    format!("{NAME_PREFIX}{}{NAME_SUFFIX}", date(started_s))
 }
 
 /// A copy that the user has renamed, such as `quorate-before-upgrade.rdb`, is neither restored nor removed.
 fn is_backup(name: &str) -> bool {
     let date = name
-        .strip_prefix(BEGIN)
-        .and_then(|name| name.strip_suffix(END));
+        .strip_prefix(NAME_PREFIX)
+        .and_then(|name| name.strip_suffix(NAME_SUFFIX));
     let parts = date.and_then(|date| date.as_bytes().split_at_checked(8));
     parts.is_some_and(|(day, time)| {
         let is_of_time = |byte: &u8| byte.is_ascii_digit() || b"TZ-".contains(byte);
@@ -145,8 +145,8 @@ impl Location {
     ///
     /// # Errors
     /// The URL holds credentials, or the environment does not say how to get into the bucket.
-    pub fn at(text: &str) -> Result<Location, String> {
-        refuse_credentials(text)?;
+    pub fn parse(text: &str) -> Result<Location, String> {
+        reject_credentials(text)?;
         let Some(rest) = text.strip_prefix(S3) else {
             return Ok(Location::Folder(text.into()));
         };
@@ -157,9 +157,9 @@ impl Location {
     /// Where a file lies, and what it is called there.
     ///
     /// # Errors
-    /// As [`Location::at`], or the path names no file.
+    /// As [`Location::parse`], or the path names no file.
     pub fn of_file(path: &str) -> Result<(Location, String), String> {
-        refuse_credentials(path)?;
+        reject_credentials(path)?;
         let (folder, name) = match path.rsplit_once('/') {
             Some(("", name)) => ("/", name),
             Some(parts) => parts,
@@ -171,7 +171,7 @@ impl Location {
         if name.is_empty() || is_bucket {
             return Err(format!("{path}: missing file name"));
         }
-        Ok((Location::at(folder)?, name.into()))
+        Ok((Location::parse(folder)?, name.into()))
     }
 
     /// A file's whole path.
@@ -195,10 +195,10 @@ impl Location {
     ///
     /// # Errors
     /// The place cannot be looked at.
-    pub fn dated(&self) -> Result<Vec<Stored>, String> {
+    pub fn dated(&self) -> Result<Vec<StoredBackup>, String> {
         let dated = self.list()?.into_iter().filter_map(|(name, bytes)| {
-            let begun_s = parse_date(name.strip_prefix(BEGIN)?.strip_suffix(END)?)?;
-            Some(Stored { begun_s, bytes })
+            let started_s = parse_date(name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?)?;
+            Some(StoredBackup { started_s, bytes })
         });
         Ok(dated.collect())
     }
@@ -237,12 +237,12 @@ impl Location {
     ///
     /// # Errors
     /// It cannot be created.
-    pub fn begin_backup(&self) -> Result<(String, Box<dyn Target>), String> {
+    pub fn start_backup(&self) -> Result<(String, Box<dyn Target>), String> {
         for _ in 0..NAME_ATTEMPTS {
             let name = name(clock::now_ms() / 1000);
             match self.create(&name, Access::Owner) {
-                Err(why) if why != BUSY => {
-                    return Err(format!("{}: {why}", self.path(&name).display()));
+                Err(reason) if reason != BUSY => {
+                    return Err(format!("{}: {reason}", self.path(&name).display()));
                 }
                 // A policy may allow writing without listing.
                 Ok(target) if !self.list().unwrap_or_default().contains_key(&name) => {
@@ -264,28 +264,32 @@ impl Location {
     pub fn write(&self, name: &str, from: impl Read) -> Result<Copied, String> {
         let target = self.create(name, Access::Owner);
         let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
-        copied.map_err(|why| format!("{}: {why}", self.path(name).display()))
+        copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
     }
 
-    /// Leaves the newest `count` backups up to the one just `made`, and all else that is there. Those with later
+    /// Leaves the newest `count` backups up to the one just `latest`, and all else that is there. Those with later
     /// dates do not count.
     ///
     /// # Errors
     /// One cannot be removed.
-    fn keep(&self, count: usize, made: &str) -> Result<(), String> {
+    fn retain_newest(&self, count: usize, latest: &str) -> Result<(), String> {
         let mut backups = self.backups()?;
-        backups.retain(|name| name.as_str() <= made);
-        let (gone, kept) = backups.split_at(backups.len().saturating_sub(count));
+        backups.retain(|name| name.as_str() <= latest);
+        let (expired, retained) = backups.split_at(backups.len().saturating_sub(count));
         let is_left_over = |name: &&String| {
-            let whole = name
+            let final_name = name
                 .strip_suffix(PARTIAL)
-                .filter(|name| name.starts_with(BEGIN));
-            whole.is_some_and(|whole| kept.first().is_some_and(|oldest| whole < &oldest[..]))
+                .filter(|name| name.starts_with(NAME_PREFIX));
+            final_name.is_some_and(|final_name| {
+                retained
+                    .first()
+                    .is_some_and(|oldest| final_name < &oldest[..])
+            })
         };
         let files = self.list()?;
         let left_over = files.keys().filter(is_left_over);
-        let mut gone = gone.iter().chain(left_over);
-        gone.try_for_each(|name| self.remove(name))
+        let mut expired = expired.iter().chain(left_over);
+        expired.try_for_each(|name| self.remove(name))
     }
 
     /// Another node that shares the location may have been first.
@@ -344,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_right() {
+    fn dates_are_formatted_and_parsed() {
         assert_eq!(date(0), "19700101T000000Z");
         assert_eq!(date(951_782_400), "20000229T000000Z");
         assert_eq!(date(1_798_129_542), "20261224T162542Z");
@@ -358,21 +362,21 @@ mod tests {
     }
 
     #[test]
-    fn backups_of_the_same_second_get_names_of_their_own() {
+    fn backups_in_the_same_second_get_unique_names() {
         let folder = tempfile::tempdir().unwrap();
-        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
-        let (first, mut finished) = location.begin_backup().unwrap();
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        let (first, mut finished) = location.start_backup().unwrap();
         finished.finish().unwrap();
-        let (second, mut running) = location.begin_backup().unwrap();
+        let (second, mut running) = location.start_backup().unwrap();
         assert_eq!(location.create(&second, Access::Owner).err().unwrap(), BUSY);
-        let (third, mut last) = location.begin_backup().unwrap();
+        let (third, mut last) = location.start_backup().unwrap();
         running.finish().unwrap();
         last.finish().unwrap();
         assert_eq!(location.backups().unwrap(), [first, second, third]);
     }
 
     #[test]
-    fn the_newest_stay() {
+    fn retention_keeps_the_newest_backups_and_unrelated_files() {
         let folder = tempfile::tempdir().unwrap();
         let names = [
             "quorate-20200101T000000Z.rdb",
@@ -387,23 +391,23 @@ mod tests {
         for name in names {
             fs::write(folder.path().join(name), "").unwrap();
         }
-        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
-        location.keep(2, names[3]).unwrap();
-        location.keep(1, names[2]).unwrap();
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        location.retain_newest(2, names[3]).unwrap();
+        location.retain_newest(1, names[2]).unwrap();
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [false, false, true, true, true, true, true, true]);
         assert_eq!(location.backups().unwrap(), names[2..4]);
     }
 
     #[test]
-    fn later_dates_displace_no_backup() {
+    fn retention_ignores_future_dated_backups() {
         let folder = tempfile::tempdir().unwrap();
         let names = [10, 20, 30, 1_000_000, 2_000_000].map(name);
         for name in &names {
             fs::write(folder.path().join(name), "").unwrap();
         }
-        let location = Location::at(folder.path().to_str().unwrap()).unwrap();
-        location.keep(2, &names[2]).unwrap();
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        location.retain_newest(2, &names[2]).unwrap();
         assert_eq!(location.backups().unwrap(), names[1..]);
     }
 
@@ -416,8 +420,8 @@ mod tests {
             "https://s3cret@host/bucket/",
             "https://host/bucket/a?X-Amz-Signature=s3cret",
         ] {
-            for why in [Location::at(url).err(), Location::of_file(url).err()] {
-                assert!(why.unwrap().starts_with("credentials in a URL"), "{url}");
+            for reason in [Location::parse(url).err(), Location::of_file(url).err()] {
+                assert!(reason.unwrap().starts_with("credentials in a URL"), "{url}");
             }
         }
         for path in [
@@ -425,12 +429,12 @@ mod tests {
             "s3://bucket/a@b?c=d",
             "/a:b@c?key=d",
         ] {
-            assert_eq!(refuse_credentials(path), Ok(()));
+            assert_eq!(reject_credentials(path), Ok(()));
         }
     }
 
     #[test]
-    fn paths_are_taken_apart() {
+    fn a_path_splits_into_location_and_file_name() {
         for (path, folder, name) in [
             ("a.rdb", ".", "a.rdb"),
             ("/a.rdb", "/", "a.rdb"),

@@ -41,7 +41,7 @@ impl Output {
         } else {
             let (location, name) = Location::of_file(path)?;
             let created = location.create(&name, Access::Default);
-            created.map_err(|why| named(&why))?
+            created.map_err(|reason| named(&reason))?
         };
         let target: Box<dyn Target> = if path.ends_with(".gz") {
             Box::new(GzEncoder::new(target, Compression::default()))

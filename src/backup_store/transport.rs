@@ -28,7 +28,7 @@ use crate::tls;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The variable in which AWS' own tools take a file of trusted authorities.
-const AUTHORITIES: &str = "AWS_CA_BUNDLE";
+const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
 
 /// Opens a connection for each request: the runtime runs only during a call, so it would not notice that an idle one
 /// was closed.
@@ -41,17 +41,17 @@ pub struct Transport {
 impl Transport {
     /// Reads the trusted authorities. Blocks.
     pub fn from_env() -> Transport {
-        let authorities = std::env::var_os(AUTHORITIES);
+        let ca_bundle = std::env::var_os(CA_BUNDLE_VAR);
         Transport {
-            tls: tls::client(authorities.as_deref().map(Path::new), None, None),
+            tls: tls::client(ca_bundle.as_deref().map(Path::new), None, None),
         }
     }
 
     fn client(&self, uri: &Uri) -> Result<Client, Box<dyn Error + Send + Sync>> {
         let tls = match &self.tls {
             Ok(tls) => tls.clone(),
-            Err(why) if uri.scheme_str() == Some("https") => return Err(why.clone().into()),
-            Err(_) => tls::client_without_authorities()?,
+            Err(reason) if uri.scheme_str() == Some("https") => return Err(reason.clone().into()),
+            Err(_) => tls::client_without_roots()?,
         };
         let mut builder = http_client::builder(&tls);
         if uri.host().is_some_and(is_instance_local) {
@@ -81,17 +81,19 @@ impl HttpConnector for Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let client = self.client(request.uri());
-        let client = client.map_err(|why| HttpError::new_boxed(HttpErrorKind::Unknown, why))?;
-        let request = request.map(Body::wrap).try_into().map_err(failed)?;
+        let client =
+            client.map_err(|reason| HttpError::new_boxed(HttpErrorKind::Unknown, reason))?;
+        let request = request.map(Body::wrap).try_into().map_err(to_http_error)?;
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.execute(request)).await;
-        let response = response.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))?;
-        let response = hyper::Response::<Body>::from(response.map_err(failed)?);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(failed))))
+        let response =
+            response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
+        let response = hyper::Response::<Body>::from(response.map_err(to_http_error)?);
+        Ok(response.map(|body| HttpResponseBody::new(body.map_err(to_http_error))))
     }
 }
 
 /// Classifies an error for retries.
-fn failed(error: reqwest::Error) -> HttpError {
+fn to_http_error(error: reqwest::Error) -> HttpError {
     let kind = if error.is_builder() {
         HttpErrorKind::Unknown
     } else if error.is_connect() {

@@ -24,7 +24,7 @@ const PUT: u8 = 1;
 pub struct Change {
     /// It counts only while the catalog has not begun: who proposes it may not have run all that is
     /// in the log.
-    pub begins: bool,
+    pub is_initial: bool,
     pub rows: Vec<Row>,
 }
 
@@ -64,7 +64,7 @@ impl Change {
             value: Some(value.clone().into_bytes()),
         };
         Change {
-            begins: false,
+            is_initial: false,
             rows: pairs.iter().map(row).collect(),
         }
     }
@@ -95,7 +95,7 @@ impl Change {
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![LAYOUT, self.begins.into()];
+        let mut bytes = vec![LAYOUT, self.is_initial.into()];
         let put = |field: &[u8], out: &mut Vec<u8>| {
             out.extend_from_slice(&(field.len() as u32).to_le_bytes());
             out.extend_from_slice(field);
@@ -115,7 +115,7 @@ impl Change {
     /// Where the bytes are of a layout that this build does not know, or were cut.
     pub fn from_bytes(bytes: &[u8]) -> Result<Change, String> {
         let mut reader = ImageReader::new(bytes);
-        let (Ok(LAYOUT), Ok(begins @ 0..=1)) = (reader.byte(), reader.byte()) else {
+        let (Ok(LAYOUT), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {
             return Err(format!(
                 "the catalog has a layout that this build does not know: {}",
                 version::ADVICE
@@ -129,7 +129,7 @@ impl Change {
             })?);
         }
         Ok(Change {
-            begins: begins == 1,
+            is_initial: is_initial == 1,
             rows,
         })
     }

@@ -28,9 +28,9 @@ const DATA: [&str; 3] = ["log", "meta", "checkpoint"];
 ///
 /// # Errors
 /// `Fatal::Setup` with what to do where it cannot.
-pub fn enter(directory: &Path) -> Result<(), Fatal> {
+pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
     let path = directory.join(FILE);
-    let said = match fs::read_to_string(&path) {
+    let stored = match fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if DATA.iter().any(|name| directory.join(name).exists()) {
@@ -41,11 +41,12 @@ pub fn enter(directory: &Path) -> Result<(), Fatal> {
         }
         Err(error) => return Err(Fatal::io("reading", path, error)),
     };
-    let Some(said) = said else {
+    let Some(stored) = stored else {
         let what = format!("{} does not contain a valid version", path.display());
         return Err(Fatal::Corrupt { what });
     };
-    version::check(said).map_err(|why| Fatal::Setup(format!("{}: {why}", directory.display())))
+    version::check(stored)
+        .map_err(|reason| Fatal::Setup(format!("{}: {reason}", directory.display())))
 }
 
 /// The cluster version that the file has, if it can be read. Blocks.

@@ -7,7 +7,7 @@
 //! | give, or abort | old | The decision: the first one counts. After an abort the old group serves the slots again. |
 //! | own | new | Once the old group has confirmed that it gave them. |
 //!
-//! | row, beside those of `partition.rs` | value, in digits |
+//! | row, beside those of `owned_slots.rs` | value, in digits |
 //! |---|---|
 //! | `epoch` | that of the last split in this log |
 //! | `undecided` | 1 until that split is decided |
@@ -19,7 +19,7 @@
 
 use crate::slot::SlotRange;
 
-use super::partition::{END, PLANNED, RELEASED, START, UNOWNED, parse, row};
+use super::owned_slots::{END, PLANNED, RELEASED, START, UNOWNED, parse, row};
 use super::{Catalog, Change, Row, Table};
 
 const EPOCH: &[u8] = b"epoch";
@@ -68,7 +68,7 @@ fn left_name(address: &[u8]) -> Vec<u8> {
 
 fn change(rows: impl IntoIterator<Item = Row>) -> Change {
     Change {
-        begins: false,
+        is_initial: false,
         rows: rows.into_iter().collect(),
     }
 }
@@ -81,7 +81,7 @@ impl Catalog {
     }
 
     /// The change that starts a generation, without the `missing` groups. `None` unless it is a later one.
-    pub fn recovering(&self, generation: u32, missing: &[u16]) -> Option<Change> {
+    pub fn recovery_change(&self, generation: u32, missing: &[u16]) -> Option<Change> {
         let missing = missing
             .iter()
             .map(|group| row(format!("{MISSING}{group}").as_bytes(), 1));
@@ -154,8 +154,8 @@ impl Catalog {
     }
 
     /// What the split entry does. `None` if that would not leave slots on both sides.
-    pub fn freezing(&self, handover: Handover) -> Option<Change> {
-        let mut change = self.releasing(handover.group)?;
+    pub fn freeze_change(&self, handover: Handover) -> Option<Change> {
+        let mut change = self.release_change(handover.group)?;
         change
             .rows
             .extend([row(EPOCH, handover.epoch.into()), row(UNDECIDED, 1)]);
@@ -163,7 +163,7 @@ impl Catalog {
     }
 
     /// What the fork entry does. `None` unless it follows the split entry.
-    pub fn awaiting(&self, handover: Handover) -> Option<Change> {
+    pub fn fork_change(&self, handover: Handover) -> Option<Change> {
         (self.undecided() == Some(handover)).then(|| {
             change([
                 row(START, handover.group.into()),
@@ -177,7 +177,7 @@ impl Catalog {
     }
 
     /// What gives the frozen slots to the nodes at `addresses`. `None` if that split is decided.
-    pub fn giving<'a>(
+    pub fn give_change<'a>(
         &self,
         handover: Handover,
         addresses: impl Iterator<Item = &'a [u8]>,
@@ -188,7 +188,7 @@ impl Catalog {
     }
 
     /// What takes the frozen slots back. `None` if that split is decided.
-    pub fn aborting(&self, handover: Handover) -> Option<Change> {
+    pub fn abort_change(&self, handover: Handover) -> Option<Change> {
         (self.undecided() == Some(handover)).then(|| {
             let slots = self.claimed_slots();
             let end = if slots == SlotRange::ALL {
@@ -207,7 +207,7 @@ impl Catalog {
 
     /// What has the new `group` serve its slots. `None` unless it is the one that waits for them: a log also holds the
     /// splits that made its group's ancestors.
-    pub fn owning(&self, group: u16) -> Option<Change> {
+    pub fn own_change(&self, group: u16) -> Option<Change> {
         let (handover, _) = self.awaited().filter(|(one, _)| one.group == group)?;
         Some(change([
             row(END, self.number(AWAITED)),
@@ -219,7 +219,7 @@ impl Catalog {
 
     /// What cedes slots to a group that has them by a split which this log has lost. It ends an undecided split too.
     /// `None` if this group claims none of them.
-    pub fn ceding(&self, handover: Handover) -> Option<Change> {
+    pub fn cede_change(&self, handover: Handover) -> Option<Change> {
         let claimed = self.claimed_slots();
         let is_inside = claimed.start < handover.group && handover.group < claimed.end;
         is_inside.then(|| match self.awaited() {
@@ -237,7 +237,7 @@ impl Catalog {
 
     /// What makes a cluster of one group, as restored from a backup, the group `id` of a partitioned one. `None` if it is
     /// partitioned already.
-    pub fn becoming(&self, id: u16) -> Option<Change> {
+    pub fn become_group_change(&self, id: u16) -> Option<Change> {
         (!self.is_partitioned() && id > 0).then(|| {
             change([
                 row(START, id.into()),
@@ -259,29 +259,32 @@ mod tests {
 
     fn after(catalog: &Catalog, change: Option<Change>) -> Catalog {
         let mut next = catalog.clone();
-        next.make(change.unwrap()).unwrap();
+        next.apply_change(change.unwrap()).unwrap();
         assert_eq!(Catalog::from_image(next.image()).unwrap(), next);
         next
     }
 
     fn frozen() -> Catalog {
-        after(&Catalog::default(), Catalog::default().freezing(FIRST))
+        after(&Catalog::default(), Catalog::default().freeze_change(FIRST))
     }
 
     #[test]
-    fn nobody_serves_the_slots_until_the_decision() {
+    fn neither_group_serves_the_slots_until_the_decision() {
         let parent = frozen();
-        let child = after(&parent, parent.awaiting(FIRST));
+        let child = after(&parent, parent.fork_change(FIRST));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().count(), 0);
         assert_eq!(child.awaited(), Some((FIRST, 0)));
         assert_eq!([&parent, &child].map(|one| one.decision(FIRST)), [None; 2]);
 
-        let parent = after(&parent, parent.giving(FIRST, [&b"a:1"[..]].into_iter()));
-        let child = after(&child, child.owning(5000));
+        let parent = after(
+            &parent,
+            parent.give_change(FIRST, [&b"a:1"[..]].into_iter()),
+        );
+        let child = after(&child, child.own_change(5000));
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert!(parent.is_given(FIRST) && child.is_given(FIRST));
-        assert!(parent.aborting(FIRST).is_none() && child.owning(5000).is_none());
+        assert!(parent.abort_change(FIRST).is_none() && child.own_change(5000).is_none());
         assert_eq!(
             ["a:1", "b:1"].map(|one| parent.left_for(one)),
             [Some(5000), None]
@@ -290,30 +293,30 @@ mod tests {
 
     #[test]
     fn the_slots_given_to_a_parent_are_not_those_of_its_child() {
-        let parent = after(&frozen(), frozen().awaiting(FIRST));
-        let parent = after(&parent, parent.owning(FIRST.group));
+        let parent = after(&frozen(), frozen().fork_change(FIRST));
+        let parent = after(&parent, parent.own_change(FIRST.group));
         let second = Handover {
             group: 9000,
             epoch: 2,
         };
-        let parent = after(&parent, parent.freezing(second));
-        let child = after(&parent, parent.awaiting(second));
-        assert!(child.owning(FIRST.group).is_none());
+        let parent = after(&parent, parent.freeze_change(second));
+        let child = after(&parent, parent.fork_change(second));
+        assert!(child.own_change(FIRST.group).is_none());
         assert_eq!(
-            after(&child, child.owning(9000)).slots().to_string(),
+            after(&child, child.own_change(9000)).slots().to_string(),
             "9000-16383"
         );
     }
 
     #[test]
     fn an_abort_is_final_for_its_attempt_only() {
-        let whole = after(&frozen(), frozen().aborting(FIRST));
-        assert!(!whole.is_partitioned() && !whole.has_unowned_keys());
+        let unsplit = after(&frozen(), frozen().abort_change(FIRST));
+        assert!(!unsplit.is_partitioned() && !unsplit.has_unowned_keys());
         let second = Handover { epoch: 2, ..FIRST };
-        assert_eq!(whole.decision(second), None);
-        let parent = after(&whole, whole.freezing(second));
-        assert!(parent.giving(FIRST, std::iter::empty()).is_none());
-        let parent = after(&parent, parent.giving(second, std::iter::empty()));
+        assert_eq!(unsplit.decision(second), None);
+        let parent = after(&unsplit, unsplit.freeze_change(second));
+        assert!(parent.give_change(FIRST, std::iter::empty()).is_none());
+        let parent = after(&parent, parent.give_change(second, std::iter::empty()));
         let decisions = [FIRST, second].map(|one| parent.decision(one));
         assert_eq!(decisions, [Decision::Aborted, Decision::Given].map(Some));
     }
@@ -321,25 +324,36 @@ mod tests {
     #[test]
     fn a_group_is_missing_for_whichever_group_has_its_first_slot() {
         let missing = |catalog: &Catalog| catalog.missing_groups().collect::<Vec<_>>();
-        let whole = Catalog::default();
-        let whole = after(&whole, whole.recovering(1, &[3000, 5000, 9000]));
-        assert_eq!(missing(&whole), [3000, 5000, 9000]);
-        assert_eq!(missing(&after(&whole, whole.ceding(FIRST))), [3000]);
-        let parent = after(&whole, whole.freezing(FIRST));
-        let child = after(&parent, parent.awaiting(FIRST));
-        assert_eq!(missing(&after(&child, child.owning(5000))), [9000]);
+        let unsplit = Catalog::default();
+        let unsplit = after(&unsplit, unsplit.recovery_change(1, &[3000, 5000, 9000]));
+        assert_eq!(missing(&unsplit), [3000, 5000, 9000]);
+        assert_eq!(
+            missing(&after(&unsplit, unsplit.cede_change(FIRST))),
+            [3000]
+        );
+        let parent = after(&unsplit, unsplit.freeze_change(FIRST));
+        let child = after(&parent, parent.fork_change(FIRST));
+        assert_eq!(missing(&after(&child, child.own_change(5000))), [9000]);
     }
 
     #[test]
     fn a_group_cedes_only_what_it_claims() {
         for (group, slots) in [(100, "0-99"), (5000, "0-4999"), (9000, "0-8999")] {
-            let ceded = after(&frozen(), frozen().ceding(Handover { group, epoch: 3 }));
+            let ceded = after(
+                &frozen(),
+                frozen().cede_change(Handover { group, epoch: 3 }),
+            );
             assert_eq!(ceded.slots().to_string(), slots);
             assert!(ceded.undecided().is_none() && ceded.has_unowned_keys());
-            assert!(ceded.ceding(Handover { group, epoch: 4 }).is_none());
+            assert!(ceded.cede_change(Handover { group, epoch: 4 }).is_none());
         }
-        let restored = after(&Catalog::default(), Catalog::default().becoming(6000));
-        assert!(restored.ceding(FIRST).is_none() && restored.becoming(7000).is_none());
+        let restored = after(
+            &Catalog::default(),
+            Catalog::default().become_group_change(6000),
+        );
+        assert!(
+            restored.cede_change(FIRST).is_none() && restored.become_group_change(7000).is_none()
+        );
         assert_eq!(restored.slots().to_string(), "6000-16383");
     }
 }

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_function_is_found_until_its_library_goes() {
+    fn a_function_is_found_until_its_library_is_removed() {
         let function = |name, description| Function {
             name,
             description,
@@ -144,7 +144,7 @@ mod tests {
         let mut catalog = Catalog::default();
         let mut change = Change::default();
         change.put_library(b"l", &library);
-        catalog.make(change).unwrap();
+        catalog.apply_change(change).unwrap();
         let mut again = Catalog::from_image(catalog.image()).unwrap();
         for catalog in [&catalog, &again] {
             assert_eq!(catalog.library_of(b"g"), Some(&b"l"[..]));
@@ -153,7 +153,7 @@ mod tests {
         }
         let mut change = Change::default();
         change.remove_library(b"l");
-        again.make(change).unwrap();
+        again.apply_change(change).unwrap();
         assert_eq!((again.library_of(b"g"), again.function_count()), (None, 0));
     }
 }

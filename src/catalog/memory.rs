@@ -68,7 +68,7 @@ impl Change {
     }
 
     /// Memory is full from now on, or is not any more.
-    pub fn fill_memory(&mut self, is_full: bool) {
+    pub fn set_memory_full(&mut self, is_full: bool) {
         self.rows.push(match is_full {
             true => Row::put(Table::Memory, FULL, Vec::new()),
             false => Row::removed(Table::Memory, FULL),

@@ -47,7 +47,7 @@ mod dropped;
 mod handover;
 mod libraries;
 mod memory;
-mod partition;
+mod owned_slots;
 pub mod saved_users;
 mod scripts;
 mod settings;
@@ -72,10 +72,10 @@ pub use handover::{Decision, Handover};
 pub use libraries::{Function, Library};
 pub use scripts::Script;
 pub use settings::{ScriptLimits, Undeclared, version_of_setting};
-pub use source::{Phase, Reached, Source};
+pub use source::{Phase, Source, SourcePosition};
 
 use libraries::Owners;
-use partition::Partition;
+use owned_slots::Partition;
 use settings::Settings;
 
 /// A table of rows, each a name and a value. The numbers are in the log and in checkpoints: never
@@ -95,7 +95,7 @@ pub enum Table {
     Memory = 5,
     /// Users, see `users.rs`.
     Users = 6,
-    /// The slots of this group, see `partition.rs`. From cluster version 2 on.
+    /// The slots of this group, see `owned_slots.rs`. From cluster version 2 on.
     Partition = 7,
     /// A server that is followed, see `source.rs`.
     Source = 46,
@@ -125,7 +125,7 @@ pub struct Catalog {
     generation: u32,
     /// What the rows of users come to. Made when it is asked for, out of those before where they are the same.
     users: OnceLock<Arc<Users>>,
-    users_before: Option<Arc<Users>>,
+    previous_users: Option<Arc<Users>>,
     /// All rows as a change: what a checkpoint holds. Made when it is asked for, and its digest.
     image: OnceLock<Vec<u8>>,
     digest: OnceLock<Digest>,
@@ -145,7 +145,7 @@ impl Default for Catalog {
             partition: None,
             generation: 0,
             users: OnceLock::new(),
-            users_before: None,
+            previous_users: None,
             image: OnceLock::new(),
             digest: OnceLock::new(),
         }
@@ -183,22 +183,22 @@ impl Catalog {
     /// # Errors
     /// Where this build does not know what it says, with what to do. Nothing is changed then.
     pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        self.make(Change::from_bytes(change)?)
+        self.apply_change(Change::from_bytes(change)?)
     }
 
     /// As [`Catalog::apply`], for a change that a command has come to.
     ///
     /// # Errors
     /// As there.
-    pub fn make(&mut self, mut change: Change) -> Result<(), String> {
-        if change.begins && self.has_begun() {
+    pub fn apply_change(&mut self, mut change: Change) -> Result<(), String> {
+        if change.is_initial && self.is_initialized() {
             return Ok(());
         }
-        self.count_revision(&mut change);
+        self.bump_revision(&mut change);
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);
         let mut next = Catalog {
             rows: self.rows.clone(),
-            users_before: self.users.get().or(self.users_before.as_ref()).cloned(),
+            previous_users: self.users.get().or(self.previous_users.as_ref()).cloned(),
             ..Catalog::default()
         };
         if !changes_users {
@@ -219,7 +219,7 @@ impl Catalog {
 
     /// Whether a leader has written the first rows: from then on settings are changed here, and no
     /// node's file counts.
-    pub fn has_begun(&self) -> bool {
+    pub fn is_initialized(&self) -> bool {
         self.row(Table::Cluster, VERSION).is_some()
     }
 
@@ -292,7 +292,7 @@ impl Catalog {
 
     /// The settings of the whole cluster, each as `CONFIG GET` shows it.
     pub fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
-        settings::shown(&self.settings)
+        settings::format_all(&self.settings)
     }
 
     /// Its share of the digests that replicas compare. O(bytes of the catalog) the first time.
@@ -308,11 +308,11 @@ impl Catalog {
                 name: name.to_vec(),
                 value: Some(value.to_vec()),
             };
-            let whole = Change {
-                begins: false,
+            let change = Change {
+                is_initial: false,
                 rows: self.all_rows().map(row).collect(),
             };
-            whole.to_bytes()
+            change.to_bytes()
         })
     }
 
@@ -354,7 +354,7 @@ impl Catalog {
                 Table::Memory => memory::is_known(name, value),
                 // What another build knows besides allows nothing here.
                 Table::Users => true,
-                Table::Partition => partition::is_known(name),
+                Table::Partition => owned_slots::is_known(name),
                 Table::Source => source::is_known(name),
             };
             if !known {

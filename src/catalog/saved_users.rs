@@ -32,7 +32,7 @@ impl SavedUsers {
     pub fn of(catalog: &Catalog, index: u64) -> SavedUsers {
         let row = |(name, value): (&[u8], &[u8])| Row::put(Table::Users, name, value.to_vec());
         let change = Change {
-            begins: false,
+            is_initial: false,
             rows: catalog.rows_of(Table::Users).map(row).collect(),
         };
         let image = change.to_bytes();
@@ -110,7 +110,7 @@ mod tests {
     fn saved() -> (Catalog, SavedUsers) {
         let (mut catalog, mut change) = (Catalog::default(), Change::default());
         change.put_user(&User::new(b"alice", 3, false));
-        catalog.make(change).unwrap();
+        catalog.apply_change(change).unwrap();
         let saved = SavedUsers::of(&catalog, 7);
         (catalog, saved)
     }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_counts_only_once_no_older_release_can_have_run() {
+    fn the_file_is_trusted_only_from_cluster_version_3() {
         let (directory, saved) = (tempfile::tempdir().unwrap(), saved().1);
         let directory = directory.path();
         let at_version = |version| {

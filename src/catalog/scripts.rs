@@ -9,7 +9,7 @@
 //! What `SCRIPT LOAD` brought stays until `SCRIPT FLUSH`. Of what `EVAL` brought, the oldest go: a
 //! program that writes its arguments into its scripts makes a new one with each call.
 
-use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_SEEN_BYTES_MAX, SCRIPTS_SEEN_MAX};
+use crate::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 
 use super::{Catalog, Change, Row, Table};
 
@@ -76,7 +76,7 @@ impl Catalog {
             body,
         };
         let mut change = Change::default();
-        let (mut seen, loaded): (Vec<_>, Vec<_>) =
+        let (mut cached, loaded): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|(_, script)| !script.is_loaded);
         if is_loaded {
             let bytes: usize = loaded.iter().map(|(_, script)| script.body.len()).sum();
@@ -84,18 +84,18 @@ impl Catalog {
                 return None;
             }
         } else {
-            if body.len() > SCRIPTS_SEEN_BYTES_MAX {
+            if body.len() > EVAL_SCRIPTS_BYTES_MAX {
                 return None;
             }
-            seen.sort_unstable_by_key(|(_, script)| script.number);
-            let mut count = seen.len() + 1;
-            let mut bytes = seen
+            cached.sort_unstable_by_key(|(_, script)| script.number);
+            let mut count = cached.len() + 1;
+            let mut bytes = cached
                 .iter()
                 .map(|(_, script)| script.body.len())
                 .sum::<usize>();
             bytes += body.len();
-            for (sha, oldest) in seen {
-                if count <= SCRIPTS_SEEN_MAX && bytes <= SCRIPTS_SEEN_BYTES_MAX {
+            for (sha, oldest) in cached {
+                if count <= EVAL_SCRIPTS_MAX && bytes <= EVAL_SCRIPTS_BYTES_MAX {
                     break;
                 }
                 (count, bytes) = (count - 1, bytes - oldest.body.len());
@@ -111,10 +111,10 @@ impl Catalog {
     pub fn without_scripts(&self) -> Change {
         let rows = self.rows_of(Table::Scripts);
         Change {
-            begins: false,
+            is_initial: false,
             rows: rows
                 .map(|(sha, _)| Row::removed(Table::Scripts, sha))
-                .chain(self.flush_mark())
+                .chain(self.flush_row())
                 .collect(),
         }
     }
@@ -124,32 +124,37 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    fn keep(catalog: &mut Catalog, sha: &str, body: &str, is_loaded: bool) -> bool {
+    fn store(catalog: &mut Catalog, sha: &str, body: &str, is_loaded: bool) -> bool {
         let change = catalog.with_script(sha.as_bytes(), body.as_bytes(), is_loaded);
-        change.is_some_and(|change| catalog.make(change).is_ok())
+        change.is_some_and(|change| catalog.apply_change(change).is_ok())
     }
 
     #[test]
-    fn what_eval_brought_goes_where_it_becomes_too_much_and_what_was_loaded_stays() {
+    fn eval_scripts_are_evicted_at_the_limit_and_loaded_scripts_stay() {
         let mut catalog = Catalog::default();
-        assert!(keep(&mut catalog, "loaded", "return 1", true));
-        assert!(keep(&mut catalog, "both", "return 2", false));
-        assert!(!keep(&mut catalog, "both", "return 2", false));
-        assert!(keep(&mut catalog, "both", "return 2", true));
-        for number in 0..SCRIPTS_SEEN_MAX + 10 {
-            assert!(keep(&mut catalog, &format!("s{number}"), "return 3", false));
+        assert!(store(&mut catalog, "loaded", "return 1", true));
+        assert!(store(&mut catalog, "both", "return 2", false));
+        assert!(!store(&mut catalog, "both", "return 2", false));
+        assert!(store(&mut catalog, "both", "return 2", true));
+        for number in 0..EVAL_SCRIPTS_MAX + 10 {
+            assert!(store(
+                &mut catalog,
+                &format!("s{number}"),
+                "return 3",
+                false
+            ));
         }
-        assert_eq!(catalog.scripts().0, SCRIPTS_SEEN_MAX + 2);
-        let is_there = |sha: &str| catalog.script(sha.as_bytes()).is_some();
-        assert!(is_there("loaded") && is_there("both") && is_there("s10"));
-        assert!(!is_there("s9"));
+        assert_eq!(catalog.scripts().0, EVAL_SCRIPTS_MAX + 2);
+        let exists = |sha: &str| catalog.script(sha.as_bytes()).is_some();
+        assert!(exists("loaded") && exists("both") && exists("s10"));
+        assert!(!exists("s9"));
         let mut large = catalog.clone();
-        let body = "x".repeat(SCRIPTS_SEEN_BYTES_MAX);
-        assert!(keep(&mut large, "large", &body, false));
+        let body = "x".repeat(EVAL_SCRIPTS_BYTES_MAX);
+        assert!(store(&mut large, "large", &body, false));
         assert_eq!(large.scripts().0, 3);
-        assert!(!keep(&mut large, "larger", &format!("{body}x"), false));
+        assert!(!store(&mut large, "larger", &format!("{body}x"), false));
         let flushed = catalog.without_scripts();
-        catalog.make(flushed).unwrap();
+        catalog.apply_change(flushed).unwrap();
         assert_eq!(catalog.scripts(), (0, 0));
     }
 }

@@ -68,7 +68,7 @@ struct Setting {
     name: &'static str,
     /// False where the text is no value of it.
     read: fn(&mut Settings, &str) -> bool,
-    shown: fn(&Settings) -> String,
+    format: fn(&Settings) -> String,
 }
 
 macro_rules! number {
@@ -82,7 +82,7 @@ macro_rules! number {
                 }
                 value.is_ok()
             },
-            shown: |settings| settings.$($field).+.to_string(),
+            format: |settings| settings.$($field).+.to_string(),
         }
     };
 }
@@ -100,7 +100,7 @@ const SETTINGS: &[Setting] = &[
             let bits = bits.map(|bits| bits.into_iter().fold(0, |all, bit| all | bit));
             bits.inspect(|bits| settings.eventual = *bits).is_some()
         },
-        shown: |settings| {
+        format: |settings| {
             let numbers = (0..u16::BITS).filter(|number| settings.eventual >> number & 1 != 0);
             numbers
                 .map(|number| number.to_string())
@@ -117,7 +117,7 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: "maxmemory-policy",
         read: |settings, text| settings.eviction.set_policy(text),
-        shown: |settings| settings.eviction.name().to_string(),
+        format: |settings| settings.eviction.name().to_string(),
     },
     number!("maxmemory-samples", eviction.samples),
     Setting {
@@ -128,7 +128,7 @@ const SETTINGS: &[Setting] = &[
                 .inspect(|level| settings.min_durability = *level)
                 .is_some()
         },
-        shown: |settings| settings.min_durability.0.to_string(),
+        format: |settings| settings.min_durability.0.to_string(),
     },
     number!("script-max-memory", scripts.memory_bytes),
     number!("script-max-work", scripts.work),
@@ -140,7 +140,7 @@ const SETTINGS: &[Setting] = &[
                 .inspect(|one| settings.undeclared_keys = one.1)
                 .is_some()
         },
-        shown: |settings| {
+        format: |settings| {
             let mut all = UNDECLARED.iter();
             let found = all.find(|one| one.1 == settings.undeclared_keys);
             found.map_or_else(String::new, |one| one.0.to_string())
@@ -178,10 +178,10 @@ pub fn version_of_setting(name: &str) -> u16 {
 }
 
 /// Every setting with its value, as `CONFIG GET` shows it.
-pub(super) fn shown(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
+pub(super) fn format_all(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
     SETTINGS
         .iter()
-        .map(|setting| (setting.name, (setting.shown)(settings)))
+        .map(|setting| (setting.name, (setting.format)(settings)))
 }
 
 /// Takes a row over. False where there is no such setting, or its value is none.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::partition::{self, FLUSHED, REVISION};
+use super::owned_slots::{self, FLUSHED, REVISION};
 use super::{Catalog, Change, Row, Script, Table};
 
 /// The revision jumps to the next multiple of this.
@@ -31,22 +31,22 @@ impl Change {
     /// Whether it changes what all groups share.
     pub fn is_shared(&self) -> bool {
         let mut rows = self.rows.iter();
-        !self.begins && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
+        !self.is_initial && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
     }
 
     /// Has the first group's revision jump past `revision`.
     pub fn past_revision(revision: u64) -> Change {
         let next = (revision / REVISION_JUMP + 1) * REVISION_JUMP;
         Change {
-            begins: false,
-            rows: vec![partition::row(REVISION, next)],
+            is_initial: false,
+            rows: vec![owned_slots::row(REVISION, next)],
         }
     }
 
     /// The revision that a [difference](Catalog::difference) leads to.
     pub fn revision(&self) -> u64 {
         let row = self.row(REVISION).and_then(|row| row.value.as_deref());
-        row.and_then(partition::parse).unwrap_or(0)
+        row.and_then(owned_slots::parse).unwrap_or(0)
     }
 
     fn row(&self, name: &[u8]) -> Option<&Row> {
@@ -62,7 +62,7 @@ impl Catalog {
     }
 
     /// Has a change of the shared part in the first group raise the revision.
-    pub(super) fn count_revision(&self, change: &mut Change) {
+    pub(super) fn bump_revision(&self, change: &mut Change) {
         if self.is_partitioned()
             && self.slots().start == 0
             && change.is_shared()
@@ -70,21 +70,21 @@ impl Catalog {
         {
             change
                 .rows
-                .push(partition::row(REVISION, self.revision() + 1));
+                .push(owned_slots::row(REVISION, self.revision() + 1));
         }
     }
 
     /// What tells the other groups of a `SCRIPT FLUSH`.
-    pub(super) fn flush_mark(&self) -> Option<Row> {
+    pub(super) fn flush_row(&self) -> Option<Row> {
         self.is_partitioned()
-            .then(|| partition::row(FLUSHED, self.revision() + 1))
+            .then(|| owned_slots::row(FLUSHED, self.revision() + 1))
     }
 
     /// The shared rows, each with a hash in place of its value. O(bytes of the catalog).
     pub fn inventory(&self) -> Change {
         let row = |(table, name, value)| Row::put(table, name, hash(value));
         Change {
-            begins: false,
+            is_initial: false,
             rows: self.shared_rows().map(row).collect(),
         }
     }
@@ -105,12 +105,14 @@ impl Catalog {
         change
             .rows
             .extend(removed.map(|(table, name)| Row::removed(table, name)));
-        change.rows.push(partition::row(REVISION, self.revision()));
+        change
+            .rows
+            .push(owned_slots::row(REVISION, self.revision()));
         change
     }
 
     /// What applies a `difference` that was made for revision `base`. `None` if it no longer fits, or is not newer.
-    pub fn mirroring(&self, base: u64, difference: Change) -> Option<Change> {
+    pub fn mirror_change(&self, base: u64, difference: Change) -> Option<Change> {
         if base != self.revision() || difference.revision() <= base {
             return None;
         }
@@ -133,15 +135,15 @@ impl Catalog {
     }
 
     /// What replaces the shared part by another group's [copy](Catalog::shared_copy). `None` if that is older.
-    pub fn adopting(&self, copy: Change) -> Option<Change> {
-        let own = self.shared_rows();
-        let mut rows: Vec<Row> = own
+    pub fn adopt_change(&self, copy: Change) -> Option<Change> {
+        let local = self.shared_rows();
+        let mut rows: Vec<Row> = local
             .map(|(table, name, _)| Row::removed(table, name))
             .collect();
         (copy.revision() >= self.revision()).then(|| {
             rows.extend(copy.rows);
             Change {
-                begins: false,
+                is_initial: false,
                 rows,
             }
         })
@@ -166,43 +168,45 @@ fn hash(value: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn keep(catalog: &mut Catalog, sha: &str, is_loaded: bool) {
+    fn store_script(catalog: &mut Catalog, sha: &str, is_loaded: bool) {
         let change = catalog.with_script(sha.as_bytes(), b"return 1", is_loaded);
-        catalog.make(change.unwrap()).unwrap();
+        catalog.apply_change(change.unwrap()).unwrap();
     }
 
     fn mirror(first: &Catalog, other: &mut Catalog) {
         let difference = first.difference(&other.inventory());
-        let change = other.mirroring(other.revision(), difference.clone());
-        other.make(change.unwrap()).unwrap();
+        let change = other.mirror_change(other.revision(), difference.clone());
+        other.apply_change(change.unwrap()).unwrap();
         assert_eq!(other.inventory(), first.inventory());
         assert_eq!(other.revision(), first.revision());
-        assert!(other.mirroring(other.revision(), difference).is_none());
+        assert!(other.mirror_change(other.revision(), difference).is_none());
     }
 
     #[test]
     fn another_group_mirrors_the_first_and_keeps_its_own_rows() {
         let mut first = Catalog::default();
-        keep(&mut first, "old", true);
-        first.make(first.releasing(100).unwrap()).unwrap();
+        store_script(&mut first, "old", true);
+        first
+            .apply_change(first.release_change(100).unwrap())
+            .unwrap();
         let mut other = first.clone();
-        other.make(other.acquiring(100)).unwrap();
-        keep(&mut first, "cached here", false);
-        keep(&mut other, "cached there", false);
+        other.apply_change(other.acquire_change(100)).unwrap();
+        store_script(&mut first, "cached here", false);
+        store_script(&mut other, "cached there", false);
         assert_eq!((first.revision(), other.revision()), (0, 0));
 
-        keep(&mut first, "new", true);
+        store_script(&mut first, "new", true);
         let setting = [("maxmemory-samples".to_string(), "9".to_string())];
-        first.make(Change::of_settings(&setting)).unwrap();
+        first.apply_change(Change::of_settings(&setting)).unwrap();
         assert_eq!(first.difference(&other.inventory()).rows.len(), 3);
         mirror(&first, &mut other);
         assert_eq!((other.scripts().0, other.eviction().samples), (3, 9));
         assert_eq!(other.slots().start, 100);
 
-        first.make(first.without_scripts()).unwrap();
-        keep(&mut first, "newer", true);
+        first.apply_change(first.without_scripts()).unwrap();
+        store_script(&mut first, "newer", true);
         let stale = first.difference(&other.inventory());
-        assert!(other.mirroring(0, stale).is_none());
+        assert!(other.mirror_change(0, stale).is_none());
         mirror(&first, &mut other);
         assert_eq!(other.scripts().0, 1);
     }
@@ -210,24 +214,28 @@ mod tests {
     #[test]
     fn a_rewound_first_group_takes_a_newer_copy_and_outranks_all_others() {
         let mut first = Catalog::default();
-        first.make(first.releasing(100).unwrap()).unwrap();
-        let mut other = first.clone();
-        other.make(other.acquiring(100)).unwrap();
-        keep(&mut first, "flushed", true);
-        let mut survivor = first.clone();
-        first.make(first.without_scripts()).unwrap();
-        keep(&mut first, "kept", true);
-        mirror(&first, &mut other);
-        assert!(other.adopting(survivor.shared_copy()).is_none());
-
-        let mut blind = survivor.clone();
-        survivor
-            .make(survivor.adopting(other.shared_copy()).unwrap())
+        first
+            .apply_change(first.release_change(100).unwrap())
             .unwrap();
-        assert_eq!(survivor.shared_digest(), other.shared_digest());
-        assert_eq!(survivor.revision(), other.revision());
-        assert_ne!(blind.shared_digest(), other.shared_digest());
-        blind.make(Change::past_revision(blind.revision())).unwrap();
-        mirror(&blind, &mut other);
+        let mut other = first.clone();
+        other.apply_change(other.acquire_change(100)).unwrap();
+        store_script(&mut first, "flushed", true);
+        let mut recovered = first.clone();
+        first.apply_change(first.without_scripts()).unwrap();
+        store_script(&mut first, "kept", true);
+        mirror(&first, &mut other);
+        assert!(other.adopt_change(recovered.shared_copy()).is_none());
+
+        let mut without_copy = recovered.clone();
+        recovered
+            .apply_change(recovered.adopt_change(other.shared_copy()).unwrap())
+            .unwrap();
+        assert_eq!(recovered.shared_digest(), other.shared_digest());
+        assert_eq!(recovered.revision(), other.revision());
+        assert_ne!(without_copy.shared_digest(), other.shared_digest());
+        without_copy
+            .apply_change(Change::past_revision(without_copy.revision()))
+            .unwrap();
+        mirror(&without_copy, &mut other);
     }
 }

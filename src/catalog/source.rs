@@ -14,9 +14,9 @@ use std::fmt;
 
 use super::{Catalog, Change, Dropped, Row, Table};
 
-const PLACE: &[u8] = b"place";
-const AT: &[u8] = b"at";
-const ASKED: &[u8] = b"asked";
+const ADDRESS: &[u8] = b"place";
+const POSITION: &[u8] = b"at";
+const UNCONFIRMED: &[u8] = b"asked";
 const DROPPED: &[u8] = b"dropped";
 
 /// How far a following is.
@@ -27,32 +27,32 @@ pub enum Phase {
     /// The keys that there were are gone, and the source's come.
     Loading,
     /// All is here up to an offset.
-    Following,
+    Streaming,
     /// It was followed up to there, and is no more.
-    Left,
+    Detached,
 }
 
 impl Phase {
     const ALL: [Phase; 4] = [
         Phase::Connecting,
         Phase::Loading,
-        Phase::Following,
-        Phase::Left,
+        Phase::Streaming,
+        Phase::Detached,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
             Phase::Connecting => "connecting",
             Phase::Loading => "loading",
-            Phase::Following => "following",
-            Phase::Left => "left",
+            Phase::Streaming => "following",
+            Phase::Detached => "left",
         }
     }
 }
 
 /// Up to where all of the source is here.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reached {
+pub struct SourcePosition {
     pub phase: Phase,
     /// What the source calls its history; while it loads, a number of this attempt.
     pub id: String,
@@ -62,10 +62,10 @@ pub struct Reached {
     pub db: u8,
 }
 
-impl Reached {
+impl SourcePosition {
     /// Nowhere.
-    pub fn nothing() -> Reached {
-        Reached {
+    pub fn initial() -> SourcePosition {
+        SourcePosition {
             phase: Phase::Connecting,
             id: "?".into(),
             offset: 0,
@@ -74,20 +74,20 @@ impl Reached {
     }
 
     /// What a row says. `None`: no row of this table says so.
-    pub fn read(text: &[u8]) -> Option<Reached> {
+    pub fn read(text: &[u8]) -> Option<SourcePosition> {
         let mut words = std::str::from_utf8(text).ok()?.split(' ');
         let phase = words.next()?;
-        let reached = Reached {
+        let position = SourcePosition {
             phase: Phase::ALL.into_iter().find(|one| one.name() == phase)?,
             id: words.next()?.to_string(),
             offset: words.next()?.parse().ok()?,
             db: words.next()?.parse().ok()?,
         };
-        words.next().is_none().then_some(reached)
+        words.next().is_none().then_some(position)
     }
 }
 
-impl fmt::Display for Reached {
+impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (phase, id) = (self.phase.name(), &self.id);
         write!(f, "{phase} {id} {} {}", self.offset, self.db)
@@ -101,24 +101,24 @@ pub struct Source {
     pub port: u16,
     /// Unlike that of any other following.
     pub number: u64,
-    pub reached: Reached,
+    pub position: SourcePosition,
     /// `None`: unknown, as no full sync has begun at cluster version 2 or later.
     pub dropped: Option<Dropped>,
 }
 
 impl Source {
     /// Whether the cluster takes no writes but its.
-    pub fn is_followed(&self) -> bool {
-        self.reached.phase != Phase::Left
+    pub fn is_active(&self) -> bool {
+        self.position.phase != Phase::Detached
     }
 
-    fn read(place: &[u8], at: &[u8], dropped: Option<&[u8]>) -> Option<Source> {
-        let mut words = std::str::from_utf8(place).ok()?.split(' ');
+    fn read(address: &[u8], position: &[u8], dropped: Option<&[u8]>) -> Option<Source> {
+        let mut words = std::str::from_utf8(address).ok()?.split(' ');
         Some(Source {
             host: words.next()?.to_string(),
             port: words.next()?.parse().ok()?,
             number: words.next()?.parse().ok()?,
-            reached: Reached::read(at)?,
+            position: SourcePosition::read(position)?,
             dropped: match dropped {
                 Some(row) => Some(Dropped::read(row)?),
                 None => None,
@@ -135,13 +135,13 @@ impl Catalog {
 
     /// Whether nothing is written but what comes of another server.
     #[inline]
-    pub fn follows(&self) -> bool {
-        self.source.as_ref().is_some_and(Source::is_followed)
+    pub fn has_active_source(&self) -> bool {
+        self.source.as_ref().is_some_and(Source::is_active)
     }
 
     /// Host, port and time of a following that was refused since keys would go.
-    pub fn asked_to_follow(&self) -> Option<(&str, u16, u64)> {
-        let text = std::str::from_utf8(self.row(Table::Source, ASKED)?).ok()?;
+    pub fn unconfirmed_source(&self) -> Option<(&str, u16, u64)> {
+        let text = std::str::from_utf8(self.row(Table::Source, UNCONFIRMED)?).ok()?;
         let mut words = text.split(' ');
         Some((
             words.next()?,
@@ -152,10 +152,13 @@ impl Catalog {
 
     /// What the rows say of a source; `Err` where that makes no sense.
     pub(super) fn read_source(&self) -> Result<Option<Source>, ()> {
-        match (self.row(Table::Source, PLACE), self.row(Table::Source, AT)) {
-            (Some(place), Some(at)) => {
+        match (
+            self.row(Table::Source, ADDRESS),
+            self.row(Table::Source, POSITION),
+        ) {
+            (Some(address), Some(position)) => {
                 let dropped = self.row(Table::Source, DROPPED);
-                Source::read(place, at, dropped).map(Some).ok_or(())
+                Source::read(address, position, dropped).map(Some).ok_or(())
             }
             (None, None) => Ok(None),
             _ => Err(()),
@@ -165,31 +168,31 @@ impl Catalog {
 
 /// Whether a row has a name that is known.
 pub(super) fn is_known(name: &[u8]) -> bool {
-    [PLACE, AT, ASKED, DROPPED].contains(&name)
+    [ADDRESS, POSITION, UNCONFIRMED, DROPPED].contains(&name)
 }
 
 impl Change {
     /// Follows a server from now on.
-    pub fn follow(host: &str, port: u16, number: u64) -> Change {
-        let place = format!("{host} {port} {number}").into_bytes();
-        let at = Reached::nothing().to_string().into_bytes();
+    pub fn set_source(host: &str, port: u16, number: u64) -> Change {
+        let address = format!("{host} {port} {number}").into_bytes();
+        let position = SourcePosition::initial().to_string().into_bytes();
         Change {
-            begins: false,
+            is_initial: false,
             rows: vec![
-                Row::put(Table::Source, PLACE, place),
-                Row::put(Table::Source, AT, at),
-                Row::removed(Table::Source, ASKED),
+                Row::put(Table::Source, ADDRESS, address),
+                Row::put(Table::Source, POSITION, position),
+                Row::removed(Table::Source, UNCONFIRMED),
                 Row::removed(Table::Source, DROPPED),
             ],
         }
     }
 
     /// The source is here up to this.
-    pub fn reach(reached: &Reached) -> Change {
-        let at = reached.to_string().into_bytes();
+    pub fn set_source_position(reached: &SourcePosition) -> Change {
+        let position = reached.to_string().into_bytes();
         Change {
-            begins: false,
-            rows: vec![Row::put(Table::Source, AT, at)],
+            is_initial: false,
+            rows: vec![Row::put(Table::Source, POSITION, position)],
         }
     }
 
@@ -201,11 +204,11 @@ impl Change {
     }
 
     /// Somebody has asked to follow a server, and is to ask again.
-    pub fn ask_to_follow(host: &str, port: u16, now_ms: u64) -> Change {
-        let asked = format!("{host} {port} {now_ms}").into_bytes();
+    pub fn set_unconfirmed_source(host: &str, port: u16, now_ms: u64) -> Change {
+        let request = format!("{host} {port} {now_ms}").into_bytes();
         Change {
-            begins: false,
-            rows: vec![Row::put(Table::Source, ASKED, asked)],
+            is_initial: false,
+            rows: vec![Row::put(Table::Source, UNCONFIRMED, request)],
         }
     }
 }

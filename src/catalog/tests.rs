@@ -1,60 +1,60 @@
 use super::*;
 
 fn settings(pairs: &[(&str, &str)]) -> Change {
-    let own = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-    Change::of_settings(&pairs.iter().map(own).collect::<Vec<_>>())
+    let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+    Change::of_settings(&pairs.iter().map(to_owned).collect::<Vec<_>>())
 }
 
-fn applied(catalog: &mut Catalog, change: &Change) -> Result<(), String> {
+fn apply(catalog: &mut Catalog, change: &Change) -> Result<(), String> {
     catalog.apply(&change.to_bytes())
 }
 
 #[test]
-fn a_change_is_seen_and_survives_in_the_image() {
+fn a_change_takes_effect_and_round_trips_through_the_image() {
     let mut catalog = Catalog::default();
     let fresh = catalog.clone();
-    assert!(!catalog.has_begun());
-    applied(&mut catalog, &settings(&[]).with_version(1)).unwrap();
+    assert!(!catalog.is_initialized());
+    apply(&mut catalog, &settings(&[]).with_version(1)).unwrap();
     let change = settings(&[
         ("hash-max-listpack-entries", "4"),
         ("list-max-listpack-size", "-5"),
     ]);
-    applied(&mut catalog, &change).unwrap();
-    assert!(catalog.has_begun());
+    apply(&mut catalog, &change).unwrap();
+    assert!(catalog.is_initialized());
     let encodings = catalog.encodings();
     assert_eq!((encodings.hash_fields, encodings.list_size), (4, -5));
-    let shown: Vec<_> = catalog.settings().collect();
-    assert!(shown.contains(&("hash-max-listpack-entries", "4".to_string())));
+    let values: Vec<_> = catalog.settings().collect();
+    assert!(values.contains(&("hash-max-listpack-entries", "4".to_string())));
     assert_eq!(Catalog::from_image(catalog.image()).unwrap(), catalog);
     assert_ne!(catalog.digest(), fresh.digest());
     // A leader that has not run all of the log yet begins it anew in vain.
     let late = Change {
-        begins: true,
+        is_initial: true,
         ..settings(&[("hash-max-listpack-entries", "9")])
     };
-    applied(&mut catalog, &late).unwrap();
+    apply(&mut catalog, &late).unwrap();
     assert_eq!(catalog.encodings().hash_fields, 4);
     // A row that is removed has its default again.
-    let mut back = change.clone();
-    back.rows.iter_mut().for_each(|row| row.value = None);
-    applied(&mut catalog, &back).unwrap();
+    let mut reset = change.clone();
+    reset.rows.iter_mut().for_each(|row| row.value = None);
+    apply(&mut catalog, &reset).unwrap();
     assert_eq!(catalog.encodings(), fresh.encodings());
 }
 
 #[test]
-fn the_version_never_falls_and_one_too_high_says_what_to_do() {
+fn an_unsupported_version_is_rejected_with_advice() {
     let mut catalog = Catalog::default();
-    let newest = version::spoken();
-    applied(&mut catalog, &Change::default().with_version(newest)).unwrap();
+    let newest = version::supported();
+    apply(&mut catalog, &Change::default().with_version(newest)).unwrap();
     let before = catalog.clone();
-    let refused = applied(&mut catalog, &Change::default().with_version(newest + 1));
-    assert!(refused.unwrap_err().contains(version::ADVICE));
+    let result = apply(&mut catalog, &Change::default().with_version(newest + 1));
+    assert!(result.unwrap_err().contains(version::ADVICE));
     assert_eq!(catalog, before);
     assert_eq!(catalog.version(), newest);
 }
 
 #[test]
-fn what_is_not_known_is_refused_and_changes_nothing() {
+fn an_unknown_or_malformed_change_is_rejected_without_effect() {
     let mut catalog = Catalog::default();
     let good = settings(&[("set-max-intset-entries", "7")]);
     let bytes = good.to_bytes();
@@ -66,8 +66,8 @@ fn what_is_not_known_is_refused_and_changes_nothing() {
     let unknown = settings(&[("no-such-setting", "7")]).to_bytes();
     let no_number = settings(&[("set-max-intset-entries", "x")]).to_bytes();
     for bad in [with(0, 2), with(2, 200), with(3, 9), unknown, no_number] {
-        let why = catalog.apply(&bad).unwrap_err();
-        assert!(why.contains(version::ADVICE), "{why}");
+        let error = catalog.apply(&bad).unwrap_err();
+        assert!(error.contains(version::ADVICE), "{error}");
     }
     for cut in (0..bytes.len()).filter(|cut| *cut != 2) {
         assert!(catalog.apply(&bytes[..cut]).is_err(), "cut at {cut}");
@@ -78,18 +78,18 @@ fn what_is_not_known_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_directory_keeps_out_builds_that_cannot_read_it() {
+fn a_directory_of_a_newer_version_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    directory::enter(folder).unwrap();
-    directory::enter(folder).unwrap();
-    directory::raise(folder, version::spoken() + 1).unwrap();
-    let why = directory::enter(folder).unwrap_err().to_string();
-    assert!(why.contains(version::ADVICE), "{why}");
+    directory::check_or_init(folder).unwrap();
+    directory::check_or_init(folder).unwrap();
+    directory::raise(folder, version::supported() + 1).unwrap();
+    let error = directory::check_or_init(folder).unwrap_err().to_string();
+    assert!(error.contains(version::ADVICE), "{error}");
     // Release 1d47c92 wrote no such file, and the migration decides when to add it.
     std::fs::remove_file(folder.join(directory::FILE)).unwrap();
     std::fs::create_dir(folder.join("log")).unwrap();
-    directory::enter(folder).unwrap();
+    directory::check_or_init(folder).unwrap();
     assert!(!folder.join(directory::FILE).exists());
 }
 
@@ -97,7 +97,7 @@ fn a_directory_keeps_out_builds_that_cannot_read_it() {
 fn the_smallest_member_limits_scripts_from_version_3_unless_the_limit_is_set() {
     let default = crate::limits::SCRIPT_MEMORY_BYTES_DEFAULT;
     let after = |catalog: &mut Catalog, change: Change| {
-        applied(catalog, &change).unwrap();
+        apply(catalog, &change).unwrap();
         let bytes = catalog.script_limits().memory_bytes;
         let loaded = Catalog::from_image(catalog.image()).unwrap();
         assert_eq!(loaded.script_limits().memory_bytes, bytes);

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::acl::{Reading, User, Users};
+use crate::acl::{RuleOptions, User, Users};
 
 use super::{Catalog, Change, Row, Table};
 
 impl Catalog {
-    /// The users, as `reading` has their rules understood, which is to be the same with every call. O(users)
+    /// The users, as `options` has their rules understood, which is to be the same with every call. O(users)
     /// behind a change of one, else O(1).
-    pub fn users(&self, reading: &Reading) -> &Arc<Users> {
+    pub fn users(&self, options: &RuleOptions) -> &Arc<Users> {
         self.users.get_or_init(|| {
             let rows = self.rows.get(&Table::Users).into_iter().flatten();
             let rows = rows.map(|(name, row)| (&**name, row));
-            Users::of(rows, self.users_before.as_deref(), reading).into()
+            Users::of(rows, self.previous_users.as_deref(), options).into()
         })
     }
 }
@@ -34,35 +34,35 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::{CommandSet, DEFAULT, Named};
+    use crate::acl::{CommandSet, DEFAULT, RuleTarget};
 
-    const READING: Reading = Reading {
-        names: |_| Ok(Named::Commands(CommandSet::NONE)),
+    const OPTIONS: RuleOptions = RuleOptions {
+        names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
         all_channels: false,
         keeps_unknown: true,
     };
 
     #[test]
-    fn users_survive_in_the_image_and_others_changes_leave_them_alone() {
+    fn users_round_trip_and_unrelated_changes_keep_them_cached() {
         let mut catalog = Catalog::default();
-        assert!(catalog.users(&READING).default_user().is_open());
+        assert!(catalog.users(&OPTIONS).default_user().is_open());
         let mut user = User::new(b"alice", 3, false);
-        user.apply(b">s3cret", &READING).unwrap();
+        user.apply(b">s3cret", &OPTIONS).unwrap();
         let mut change = Change::default();
         change.put_user(&user);
-        catalog.make(change).unwrap();
-        let users = catalog.users(&READING).clone();
+        catalog.apply_change(change).unwrap();
+        let users = catalog.users(&OPTIONS).clone();
         assert_eq!(users.get(b"alice").unwrap().rules(), user.rules());
         let again = Catalog::from_image(catalog.image()).unwrap();
         assert_eq!(again, catalog);
-        assert_eq!(again.users(&READING).get(b"alice").unwrap().made_at(), 3);
+        assert_eq!(again.users(&OPTIONS).get(b"alice").unwrap().made_at(), 3);
         let settings = Change::of_settings(&[("set-max-intset-entries".into(), "7".into())]);
-        catalog.make(settings).unwrap();
-        assert!(Arc::ptr_eq(catalog.users(&READING), &users));
+        catalog.apply_change(settings).unwrap();
+        assert!(Arc::ptr_eq(catalog.users(&OPTIONS), &users));
         let mut change = Change::default();
         change.remove_user(b"alice");
-        catalog.make(change).unwrap();
-        assert!(catalog.users(&READING).get(b"alice").is_none());
-        assert!(catalog.users(&READING).get(DEFAULT).is_some());
+        catalog.apply_change(change).unwrap();
+        assert!(catalog.users(&OPTIONS).get(b"alice").is_none());
+        assert!(catalog.users(&OPTIONS).get(DEFAULT).is_some());
     }
 }

@@ -22,33 +22,33 @@ pub const ADVICE: &str = "start this node with the build that the cluster's othe
 
 /// In a debug build, the newest version that it says to speak: so that a test can upgrade a cluster
 /// without a second build.
-const PRETENDED: &str = "QUORATE_SPEAKS";
+const OVERRIDE_VAR: &str = "QUORATE_SPEAKS";
 
-static SPOKEN: LazyLock<u16> = LazyLock::new(|| {
-    let pretended = std::env::var(PRETENDED).ok();
-    let pretended = pretended.filter(|_| cfg!(debug_assertions));
-    pretended
+static SUPPORTED: LazyLock<u16> = LazyLock::new(|| {
+    let overridden = std::env::var(OVERRIDE_VAR).ok();
+    let overridden = overridden.filter(|_| cfg!(debug_assertions));
+    overridden
         .and_then(|text| text.parse().ok())
         .unwrap_or(NEWEST)
 });
 
 /// The newest version that this node speaks.
-pub fn spoken() -> u16 {
-    *SPOKEN
+pub fn supported() -> u16 {
+    *SUPPORTED
 }
 
 /// # Errors
 /// Where this node does not speak the cluster's `version`, with what to do.
 pub fn check(version: u16) -> Result<(), String> {
-    match version > spoken() {
-        true => Err(too_low(version, spoken())),
+    match version > supported() {
+        true => Err(unsupported_message(version, supported())),
         false => Ok(()),
     }
 }
 
-/// What is said of a node that speaks `spoken` at most, in a cluster of `version`.
-pub fn too_low(version: u16, spoken: u16) -> String {
+/// What is said of a node that speaks `supported` at most, in a cluster of `version`.
+pub fn unsupported_message(version: u16, supported: u16) -> String {
     format!(
-        "the cluster is at version {version}, but this node supports only up to {spoken}: {ADVICE}"
+        "the cluster is at version {version}, but this node supports only up to {supported}: {ADVICE}"
     )
 }

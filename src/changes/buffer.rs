@@ -13,19 +13,19 @@ use super::position::History;
 use super::writer::Message;
 
 /// Of a database as a whole.
-pub(super) const WHOLE: u8 = 1 << 7;
+pub(super) const DATABASE_WIDE: u8 = 1 << 7;
 
 /// Bytes before a change: its place in the log, and how many follow.
-pub(super) const PLACE_BYTES: usize = 12;
+pub(super) const CHANGE_HEADER_BYTES: usize = 12;
 
 /// What a shard has changed since the last time, and how far it is.
 #[derive(Debug, Default)]
-pub(super) struct Part {
+pub(super) struct ShardReport {
     pub shard: usize,
     /// Changes, each with its place before it, in the order of the log.
-    pub noted: Vec<u8>,
+    pub changes: Vec<u8>,
     /// Everything up to this index has run.
-    pub reached: u64,
+    pub applied_index: u64,
     /// Of what stands up to this index, something was not noted.
     pub lost: Option<u64>,
     /// The histories that the node has entered, each with its first log index there.
@@ -34,14 +34,14 @@ pub(super) struct Part {
 
 /// One shard's.
 pub struct ChangeBuffer {
-    part: Part,
+    report: ShardReport,
     sender: Sender<Message>,
     /// Bytes that the thread has not taken up, of all shards.
-    waiting: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     /// The number of the feed's consumers.
     consumers: Arc<AtomicUsize>,
-    lost: u64,
-    told: Option<u64>,
+    lost_index: u64,
+    reported_index: Option<u64>,
     history: History,
 }
 
@@ -49,19 +49,19 @@ impl ChangeBuffer {
     pub(super) fn new(
         shard: usize,
         sender: Sender<Message>,
-        waiting: Arc<AtomicUsize>,
+        queued_bytes: Arc<AtomicUsize>,
         consumers: Arc<AtomicUsize>,
     ) -> ChangeBuffer {
         ChangeBuffer {
-            part: Part {
+            report: ShardReport {
                 shard,
-                ..Part::default()
+                ..ShardReport::default()
             },
             sender,
-            waiting,
+            queued_bytes,
             consumers,
-            lost: 0,
-            told: None,
+            lost_index: 0,
+            reported_index: None,
             history: History::default(),
         }
     }
@@ -71,34 +71,40 @@ impl ChangeBuffer {
     }
 
     /// Records a change of a key, or of a whole database, with its [`Version`] and the shard that owns the key.
-    pub fn note(&mut self, (version, shard): (u64, usize), db: u8, name: &str, key: Option<&[u8]>) {
+    pub fn record(
+        &mut self,
+        (version, shard): (u64, usize),
+        db: u8,
+        name: &str,
+        key: Option<&[u8]>,
+    ) {
         let index = Version(version).index();
         // Each shard tells of its part of a database: one will do.
-        if index <= self.lost || (key.is_none() && shard != 0) {
+        if index <= self.lost_index || (key.is_none() && shard != 0) {
             return;
         }
-        let waiting = self.waiting.load(Ordering::Relaxed);
-        if waiting + self.part.noted.len() > CHANGES_WAITING_BYTES_MAX {
-            return self.lose(index);
+        let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
+        if queued_bytes + self.report.changes.len() > CHANGES_WAITING_BYTES_MAX {
+            return self.mark_lost(index);
         }
-        let (whole, key) = match key {
+        let (flag, key) = match key {
             Some(key) => (0, key),
-            None => (WHOLE, &b""[..]),
+            None => (DATABASE_WIDE, &b""[..]),
         };
         // No event has a longer name, but commands of an application may.
         let name = &name.as_bytes()[..name.len().min(usize::from(u8::MAX))];
-        let noted = &mut self.part.noted;
+        let changes = &mut self.report.changes;
         let bytes = 1 + 1 + 4 + name.len() + key.len();
-        noted.extend_from_slice(&version.to_le_bytes());
-        noted.extend_from_slice(&(bytes as u32).to_le_bytes());
-        noted.extend_from_slice(&[db | whole, name.len() as u8]);
-        noted.extend_from_slice(&(key.len() as u32).to_le_bytes());
-        noted.extend_from_slice(name);
-        noted.extend_from_slice(key);
+        changes.extend_from_slice(&version.to_le_bytes());
+        changes.extend_from_slice(&(bytes as u32).to_le_bytes());
+        changes.extend_from_slice(&[db | flag, name.len() as u8]);
+        changes.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        changes.extend_from_slice(name);
+        changes.extend_from_slice(key);
     }
 
     /// Records a step of a split, which has changed the slots that this node serves.
-    pub fn note_split(&mut self, at: (u64, usize), before: SlotRange, after: SlotRange) {
+    pub fn record_split(&mut self, at: (u64, usize), before: SlotRange, after: SlotRange) {
         let name = match (after.start == before.start, after.end < before.end) {
             (false, _) => format!("group:{}", after.start),
             (true, true) => format!("split:{}", after.end),
@@ -107,58 +113,62 @@ impl ChangeBuffer {
             (true, false) => format!("split-aborted:{}", before.end),
         };
         self.enter(Version(at.0).index(), after.start, self.history.generation);
-        self.note(at, 0, &name, None);
+        self.record(at, 0, &name, None);
     }
 
     /// Records a forced recovery as a gap: any consumer may have read writes that it has lost.
-    pub fn note_recovery(&mut self, at: (u64, usize), generation: u32) {
+    pub fn record_recovery(&mut self, at: (u64, usize), generation: u32) {
         let index = Version(at.0).index();
         self.enter(index, self.history.group, generation);
-        self.lose(index);
+        self.mark_lost(index);
     }
 
     /// Sets the group and the generation of the shard's state, which a checkpoint may have changed. Precedes `reached`.
     pub fn set_history(&mut self, group: u16, generation: u32) {
-        self.enter(self.lost, group, generation);
+        self.enter(self.lost_index, group, generation);
     }
 
     fn enter(&mut self, index: u64, group: u16, generation: u32) {
         let history = History { group, generation };
         if history > self.history {
             self.history = history;
-            self.part.entered.push((index, history));
+            self.report.entered.push((index, history));
         }
     }
 
     /// Not all is known of what happened up to this index.
-    pub fn lose(&mut self, index: u64) {
-        if index > self.lost {
-            self.lost = index;
-            self.part.lost = Some(index);
-            self.part.noted = Vec::new();
+    pub fn mark_lost(&mut self, index: u64) {
+        if index > self.lost_index {
+            self.lost_index = index;
+            self.report.lost = Some(index);
+            self.report.changes = Vec::new();
         }
     }
 
     /// Everything up to this index has run. Hands over what was noted. While the thread lags, a report without
     /// changes is left to a later call.
-    pub fn reached(&mut self, index: u64) {
-        if self.told == Some(index) && self.part.noted.is_empty() && self.part.lost.is_none() {
+    pub fn report_applied(&mut self, index: u64) {
+        if self.reported_index == Some(index)
+            && self.report.changes.is_empty()
+            && self.report.lost.is_none()
+        {
             return;
         }
-        let is_progress_only = self.told.is_some() && self.part.noted.is_empty();
+        let is_progress_only = self.reported_index.is_some() && self.report.changes.is_empty();
         if is_progress_only && self.sender.len() >= CHANGES_PROGRESS_QUEUED_MAX {
             return;
         }
-        self.told = Some(index);
-        self.part.reached = index;
-        let next = Part {
-            shard: self.part.shard,
-            ..Part::default()
+        self.reported_index = Some(index);
+        self.report.applied_index = index;
+        let next = ShardReport {
+            shard: self.report.shard,
+            ..ShardReport::default()
         };
-        let part = std::mem::replace(&mut self.part, next);
-        self.waiting.fetch_add(part.noted.len(), Ordering::Relaxed);
+        let report = std::mem::replace(&mut self.report, next);
+        self.queued_bytes
+            .fetch_add(report.changes.len(), Ordering::Relaxed);
         // The thread has ended where nobody takes it: the node stops, or its disk has failed.
-        let _ = self.sender.send(Message::Part(part));
+        let _ = self.sender.send(Message::Report(report));
     }
 }
 
@@ -171,9 +181,11 @@ mod tests {
         let (sender, receiver) = crossbeam::channel::unbounded();
         let mut change_buffer = ChangeBuffer::new(0, sender, Arc::default(), Arc::default());
         let last = 10 * CHANGES_PROGRESS_QUEUED_MAX as u64;
-        (1..=last).for_each(|index| change_buffer.reached(index));
+        (1..=last).for_each(|index| change_buffer.report_applied(index));
         assert_eq!(receiver.try_iter().count(), CHANGES_PROGRESS_QUEUED_MAX);
-        change_buffer.reached(last);
-        assert!(matches!(receiver.try_recv(), Ok(Message::Part(part)) if part.reached == last));
+        change_buffer.report_applied(last);
+        assert!(
+            matches!(receiver.try_recv(), Ok(Message::Report(report)) if report.applied_index == last)
+        );
     }
 }

@@ -15,27 +15,27 @@ use super::{ChangeSet, Gone};
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cursor {
     /// What comes behind this log index is wanted. `None`: what comes from now on.
-    pub behind: Option<u64>,
+    pub after: Option<u64>,
     /// Where that stands: the file's index, and a place in the file.
-    pub(super) place: Option<(u64, u64)>,
+    pub(super) file_offset: Option<(u64, u64)>,
 }
 
 /// What came, and where to go on.
-pub type Answer = (Result<Vec<ChangeSet>, Gone>, Cursor);
+pub type FeedResponse = (Result<Vec<ChangeSet>, Gone>, Cursor);
 
 /// A question for what comes behind a place.
-pub(super) struct Asked {
+pub(super) struct FeedRequest {
     pub cursor: Cursor,
     /// It is answered when there is something, else at once.
     pub may_wait: bool,
-    pub answer: oneshot::Sender<Answer>,
+    pub response: oneshot::Sender<FeedResponse>,
 }
 
 /// Follows the feed from a place on. It holds what came with one answer.
 pub struct Consumer {
     sender: Sender<Message>,
     cursor: Cursor,
-    asked: Option<Receiver<Answer>>,
+    pending: Option<Receiver<FeedResponse>>,
     /// The number of consumers, this one included.
     consumers: Arc<AtomicUsize>,
 }
@@ -50,34 +50,34 @@ impl Consumer {
     /// Asks at once, so that what comes from now on does.
     pub(super) fn new(
         sender: Sender<Message>,
-        behind: Option<u64>,
+        after: Option<u64>,
         consumers: Arc<AtomicUsize>,
     ) -> Consumer {
         consumers.fetch_add(1, Ordering::Relaxed);
         let cursor = Cursor {
-            behind,
-            place: None,
+            after,
+            file_offset: None,
         };
-        let mut follower = Consumer {
+        let mut consumer = Consumer {
             sender,
             cursor,
-            asked: None,
+            pending: None,
             consumers,
         };
-        follower.ask(false);
-        follower
+        consumer.request(false);
+        consumer
     }
 
-    fn ask(&mut self, may_wait: bool) {
-        let (answer, asked) = oneshot::channel();
-        let message = Message::Asked(Asked {
+    fn request(&mut self, may_wait: bool) {
+        let (response, pending) = oneshot::channel();
+        let message = Message::Request(FeedRequest {
             cursor: self.cursor,
             may_wait,
-            answer,
+            response,
         });
         // The node has stopped where nobody takes it: then the answer says so.
         let _ = self.sender.send(message);
-        self.asked = Some(asked);
+        self.pending = Some(pending);
     }
 
     /// What comes next: nothing at the first time, where there is nothing yet. `None`: the node has stopped.
@@ -88,17 +88,17 @@ impl Consumer {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
-        if self.asked.is_none() {
-            self.ask(true);
+        if self.pending.is_none() {
+            self.request(true);
         }
-        let Some(asked) = &mut self.asked else {
+        let Some(pending) = &mut self.pending else {
             return Poll::Ready(None);
         };
-        let answer = ready!(Pin::new(asked).poll(context));
-        self.asked = None;
-        Poll::Ready(answer.ok().map(|(came, cursor)| {
+        let response = ready!(Pin::new(pending).poll(context));
+        self.pending = None;
+        Poll::Ready(response.ok().map(|(result, cursor)| {
             self.cursor = cursor;
-            came
+            result
         }))
     }
 }

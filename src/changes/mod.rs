@@ -13,7 +13,7 @@
 //! both groups, then `group:SLOT` in the new one.
 //!
 //! The files are in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds the
-//! changes after that index, up to the next file's. It begins with the 8 bytes `files::HEAD`, whose last digit is the
+//! changes after that index, up to the next file's. It begins with the 8 bytes `files::MAGIC`, whose last digit is the
 //! format version. Records follow; numbers are little-endian:
 //!
 //! | bytes | meaning |
@@ -44,7 +44,7 @@ mod position;
 mod writer;
 
 pub use buffer::ChangeBuffer;
-pub use consumer::{Answer, Consumer, Cursor};
+pub use consumer::{Consumer, Cursor, FeedResponse};
 pub use position::group_of;
 pub use writer::FeedWriter;
 

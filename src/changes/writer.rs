@@ -11,27 +11,27 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
 use crate::sync::Mutex;
 
-use super::buffer::{ChangeBuffer, Part};
-use super::consumer::{Asked, Consumer};
+use super::buffer::{ChangeBuffer, ShardReport};
+use super::consumer::{Consumer, FeedRequest};
 use super::files::Files;
-use super::merge::Join;
+use super::merge::ChangeMerger;
 use super::position::Lineage;
 
 /// How often what was written is brought to the disk.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the thread is told.
 pub(super) enum Message {
-    Part(Part),
-    Asked(Asked),
-    End,
+    Report(ShardReport),
+    Request(FeedRequest),
+    Shutdown,
 }
 
 /// A node's feed, for all who write and follow it.
 #[derive(Clone)]
 pub struct FeedWriter {
     sender: Sender<Message>,
-    waiting: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     /// The number of consumers.
     consumers: Arc<AtomicUsize>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
@@ -44,22 +44,22 @@ impl FeedWriter {
     /// The folder cannot be used, or the system has no thread.
     pub fn start(folder: &Path, bytes_max: u64, shards: usize) -> io::Result<FeedWriter> {
         let (sender, receiver) = unbounded();
-        let waiting = Arc::<AtomicUsize>::default();
-        let thread = Thread {
+        let queued_bytes = Arc::<AtomicUsize>::default();
+        let thread = WriterThread {
             files: Files::open(folder, bytes_max)?,
-            join: Join::new(shards),
+            merger: ChangeMerger::new(shards),
             lineage: Lineage::default(),
-            asked: Vec::new(),
-            has_begun: false,
+            requests: Vec::new(),
+            has_started: false,
             lost: 0,
             has_failed: false,
-            waiting: waiting.clone(),
+            queued_bytes: queued_bytes.clone(),
         };
         let builder = std::thread::Builder::new().name("changes".into());
         let thread = builder.spawn(move || thread.run(&receiver))?;
         Ok(FeedWriter {
             sender,
-            waiting,
+            queued_bytes,
             consumers: Arc::default(),
             thread: Arc::new(Mutex::new(Some(thread))),
         })
@@ -70,20 +70,20 @@ impl FeedWriter {
         ChangeBuffer::new(
             shard,
             self.sender.clone(),
-            self.waiting.clone(),
+            self.queued_bytes.clone(),
             self.consumers.clone(),
         )
     }
 
     /// Follows what comes behind a log index, or from now on.
-    pub fn follow(&self, behind: Option<u64>) -> Consumer {
-        Consumer::new(self.sender.clone(), behind, self.consumers.clone())
+    pub fn consumer(&self, after: Option<u64>) -> Consumer {
+        Consumer::new(self.sender.clone(), after, self.consumers.clone())
     }
 
     /// Every core has ended. Waits until all is written.
-    pub fn end(&self) {
+    pub fn shutdown(&self) {
         // It may have ended by itself.
-        let _ = self.sender.send(Message::End);
+        let _ = self.sender.send(Message::Shutdown);
         let thread = self.thread.lock();
         if let Some(thread) = { thread }.take() {
             // A panic was reported by the thread itself.
@@ -92,39 +92,39 @@ impl FeedWriter {
     }
 }
 
-struct Thread {
+struct WriterThread {
     files: Files,
-    join: Join,
-    /// Turns the log indexes of `join` into the positions of `files`.
+    merger: ChangeMerger,
+    /// Turns the log indexes of `merger` into the positions of `files`.
     lineage: Lineage,
     /// Those who wait for more.
-    asked: Vec<Asked>,
+    requests: Vec<FeedRequest>,
     /// Every shard has said from where on it tells.
-    has_begun: bool,
+    has_started: bool,
     /// What stands up to this index is missing.
     lost: u64,
     /// The disk gave an error last time.
     has_failed: bool,
-    waiting: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
 }
 
-impl Thread {
+impl WriterThread {
     fn run(mut self, receiver: &Receiver<Message>) {
-        let (mut synced, mut has_ended) = (Instant::now(), false);
-        while !has_ended {
-            match receiver.recv_timeout(SYNC_EVERY) {
+        let (mut synced, mut is_shutdown) = (Instant::now(), false);
+        while !is_shutdown {
+            match receiver.recv_timeout(SYNC_INTERVAL) {
                 Ok(first) => {
                     for message in std::iter::once(first).chain(receiver.try_iter()) {
                         match message {
-                            Message::Part(part) => self.take(part),
-                            Message::Asked(mut asked) => {
+                            Message::Report(report) => self.add_report(report),
+                            Message::Request(mut request) => {
                                 // What was told before this is not from now on.
-                                let behind = &mut asked.cursor.behind;
-                                let now = self.join.complete();
-                                *behind = behind.or(now.map(|now| self.lineage.position(now)));
-                                self.asked.push(asked);
+                                let after = &mut request.cursor.after;
+                                let now = self.merger.complete();
+                                *after = after.or(now.map(|now| self.lineage.position(now)));
+                                self.requests.push(request);
                             }
-                            Message::End => has_ended = true,
+                            Message::Shutdown => is_shutdown = true,
                         }
                     }
                 }
@@ -132,13 +132,13 @@ impl Thread {
                 // The node has not started.
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            let is_due = has_ended || synced.elapsed() >= SYNC_EVERY;
-            if is_due {
+            let sync_due = is_shutdown || synced.elapsed() >= SYNC_INTERVAL;
+            if sync_due {
                 synced = Instant::now();
             }
             // After an error it is tried again as seldom as that.
-            if !self.has_failed || is_due {
-                self.has_failed = match self.step(is_due) {
+            if !self.has_failed || sync_due {
+                self.has_failed = match self.step(sync_due) {
                     Ok(()) => false,
                     Err(error) => {
                         if !self.has_failed {
@@ -151,22 +151,22 @@ impl Thread {
         }
     }
 
-    fn take(&mut self, part: Part) {
-        self.lost = self.lost.max(part.lost.unwrap_or(0));
-        for (since, history) in &part.entered {
+    fn add_report(&mut self, report: ShardReport) {
+        self.lost = self.lost.max(report.lost.unwrap_or(0));
+        for (since, history) in &report.entered {
             self.lineage.enter(*since, *history);
         }
-        self.join.add(part);
+        self.merger.add(report);
     }
 
     /// Writes what is complete, and answers.
-    fn step(&mut self, is_due: bool) -> io::Result<()> {
-        let (Some(first), Some(complete)) = (self.join.first(), self.join.complete()) else {
+    fn step(&mut self, sync_due: bool) -> io::Result<()> {
+        let (Some(first), Some(complete)) = (self.merger.first(), self.merger.complete()) else {
             return Ok(());
         };
-        if !self.has_begun {
-            self.files.begin(self.lineage.position(first))?;
-            self.has_begun = true;
+        if !self.has_started {
+            self.files.resume(self.lineage.position(first))?;
+            self.has_started = true;
         }
         // What was taken out before an error is missing.
         let lost = self.lineage.position(match self.has_failed {
@@ -174,38 +174,39 @@ impl Thread {
             false => self.lost,
         });
         if lost > self.files.complete() || self.has_failed {
-            self.files.begin_anew(lost)?;
+            self.files.reset(lost)?;
             tracing::warn!(
                 "change feed reset: changes up to index {lost} are lost; consumers must resync"
             );
         }
-        let mut joined = self.join.take(complete);
-        for one in &mut joined {
-            one.index = self.lineage.position(one.index);
+        let mut records = self.merger.take(complete);
+        for record in &mut records {
+            record.index = self.lineage.position(record.index);
         }
-        let freed = std::mem::take(&mut self.join.freed);
-        self.waiting.fetch_sub(freed, Ordering::Relaxed);
-        self.files.write(&joined, self.lineage.position(complete))?;
-        if is_due {
+        let freed = std::mem::take(&mut self.merger.freed_bytes);
+        self.queued_bytes.fetch_sub(freed, Ordering::Relaxed);
+        self.files
+            .write(&records, self.lineage.position(complete))?;
+        if sync_due {
             self.files.sync()?;
         }
-        self.answer();
+        self.respond();
         Ok(())
     }
 
     /// Answers those for whom there is something, and those who do not wait.
-    fn answer(&mut self) {
-        for mut asked in std::mem::take(&mut self.asked) {
-            if asked.answer.is_canceled() {
+    fn respond(&mut self) {
+        for mut request in std::mem::take(&mut self.requests) {
+            if request.response.is_canceled() {
                 continue;
             }
-            let came = self.files.read(&mut asked.cursor);
-            if asked.may_wait && matches!(&came, Ok(sets) if sets.is_empty()) {
-                self.asked.push(asked);
+            let result = self.files.read(&mut request.cursor);
+            if request.may_wait && matches!(&result, Ok(sets) if sets.is_empty()) {
+                self.requests.push(request);
                 continue;
             }
             // He has gone since.
-            let _ = asked.answer.send((came, asked.cursor));
+            let _ = request.response.send((result, request.cursor));
         }
     }
 }

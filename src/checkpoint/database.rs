@@ -19,14 +19,14 @@ use super::run_writer::WrittenRuns;
 pub(super) const MANIFEST: &str = "manifest";
 pub(super) const NEWEST: &str = "newest";
 
-/// The row that [`outrun`] writes.
-const OUTRUN: &str = "outrun";
+/// The row that [`advance_seqno`] writes.
+const SEQNO_KEY: &str = "outrun";
 
 /// More than the numbers that creating one keyspace and removing those of a checkpoint take, at two for
 /// each.
-const OUTRUN_WRITES: usize = 64;
+const SEQNO_WRITES: usize = 64;
 
-const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < OUTRUN_WRITES);
+const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_WRITES);
 
 /// Memory and journals of the storage engine, through which only the manifest goes.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
@@ -86,16 +86,16 @@ impl CheckpointDb {
     /// The database, opened anew after a failure. What its manifest says then rules: the write of
     /// one may have succeeded all the same. Blocks.
     fn database(&self) -> Result<Database, Fatal> {
-        let mut place = self.database.lock();
-        if let Some(database) = &*place {
+        let mut guard = self.database.lock();
+        if let Some(database) = &*guard {
             return Ok(database.clone());
         }
         let database = open_database(&self.dir)?;
         database::guarded(&self.dir, || migrate(&self.dir, &database))?;
         let newest = database::guarded(&self.dir, || read_manifest(&self.dir, &database))?;
-        outrun(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
+        advance_seqno(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
         *self.newest.lock() = newest;
-        Ok(place.insert(database).clone())
+        Ok(guard.insert(database).clone())
     }
 
     /// Lets go of a database that may be poisoned.
@@ -109,7 +109,7 @@ impl CheckpointDb {
     /// An empty image for the rows of a checkpoint. Blocks.
     pub fn create_image(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
         let database = self.database().map_err(reopen_error)?;
-        outrun(&database)?;
+        advance_seqno(&database)?;
         let image = database
             .keyspace(&image_name(generation), image_options)
             .map_err(io_error)?;
@@ -126,12 +126,12 @@ impl CheckpointDb {
         runs_written: WrittenRuns,
     ) -> io::Result<CheckpointMeta> {
         let (mut layers, mut images) = (Vec::new(), Vec::new());
-        if !runs_written.layer.kept.is_empty() {
-            let below = self.pinned();
-            let below = below.filter(|(meta, _)| Some(meta.origin.index) == since);
-            let Some((meta, pinned)) = below else {
-                let why = "the base of this incremental checkpoint has changed: this is a bug";
-                return Err(io::Error::other(why));
+        if !runs_written.layer.inherited.is_empty() {
+            let previous = self.pinned();
+            let previous = previous.filter(|(meta, _)| Some(meta.origin.index) == since);
+            let Some((meta, pinned)) = previous else {
+                let reason = "the base of this incremental checkpoint has changed: this is a bug";
+                return Err(io::Error::other(reason));
             };
             (layers, images) = (meta.layers, pinned);
         }
@@ -149,7 +149,7 @@ impl CheckpointDb {
             .keyspace(MANIFEST, KeyspaceCreateOptions::default)
             .map_err(io_error)?;
         manifest.insert(NEWEST, meta.to_bytes()).map_err(io_error)?;
-        settle(database, &manifest)?;
+        flush(database, &manifest)?;
         *self.newest.lock() = Some(Newest {
             meta: meta.clone(),
             images: Some(images),
@@ -191,9 +191,9 @@ impl CheckpointDb {
     pub fn sweep(&self) -> io::Result<()> {
         let database = self.database().map_err(reopen_error)?;
         let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
-        let kept: Vec<String> = layers.iter().map(Layer::image_name).collect();
+        let live: Vec<String> = layers.iter().map(Layer::image_name).collect();
         for name in database.list_keyspace_names() {
-            if *name == *MANIFEST || kept.iter().any(|kept| **kept == *name) {
+            if *name == *MANIFEST || live.iter().any(|live| **live == *name) {
                 continue;
             }
             let image = database.keyspace(&name, image_options).map_err(io_error)?;
@@ -217,19 +217,19 @@ pub(super) fn image_options() -> KeyspaceCreateOptions {
 /// opening counts on from the numbers in the keyspaces alone. What it removed since the last write
 /// into one that stays has a higher number then; the next keyspace gets the number, and the
 /// identity, of the removed one, is hidden by its tombstone, and is gone at the next opening.
-pub(super) fn outrun(database: &Database) -> io::Result<()> {
+pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
     let manifest = database
         .keyspace(MANIFEST, KeyspaceCreateOptions::default)
         .map_err(io_error)?;
-    for _ in 0..OUTRUN_WRITES {
-        manifest.insert(OUTRUN, []).map_err(io_error)?;
+    for _ in 0..SEQNO_WRITES {
+        manifest.insert(SEQNO_KEY, []).map_err(io_error)?;
     }
     database.persist(PersistMode::SyncAll).map_err(io_error)
 }
 
 /// Syncs what was written, then has it moved from the journal into tables: those are what a start
 /// reads, and a journal that is damaged loses its tail silently.
-pub(super) fn settle(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
+pub(super) fn flush(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
     database::flush(database, keyspace).map_err(io_error)
 }
 
@@ -244,7 +244,7 @@ fn open_database(dir: &Path) -> Result<Database, Fatal> {
 }
 
 fn read_manifest(dir: &Path, database: &Database) -> Result<Option<Newest>, Fatal> {
-    let damaged = |what: String| Fatal::Corrupt {
+    let corrupt = |what: String| Fatal::Corrupt {
         what: format!("checkpoint {}: {what}", dir.display()),
     };
     if !database.keyspace_exists(MANIFEST) {
@@ -257,11 +257,11 @@ fn read_manifest(dir: &Path, database: &Database) -> Result<Option<Newest>, Fata
         return Ok(None);
     };
     let meta = CheckpointMeta::from_bytes(&row)
-        .map_err(|why| damaged(format!("row {NEWEST} of {MANIFEST}: {}", why.0)))?;
+        .map_err(|reason| corrupt(format!("row {NEWEST} of {MANIFEST}: {}", reason.0)))?;
     let open = |layer: &Layer| {
         let name = layer.image_name();
         if !database.keyspace_exists(&name) {
-            return Err(damaged(format!("{name} is missing")));
+            return Err(corrupt(format!("{name} is missing")));
         }
         database
             .keyspace(&name, image_options)

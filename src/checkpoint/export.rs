@@ -1,4 +1,4 @@
-//! An image as a stream of pieces (`piece.rs`), for a follower: read on a thread of its own, taken
+//! An image as a stream of pieces (`frame.rs`), for a follower: read on a thread of its own, taken
 //! on any executor.
 
 use std::collections::VecDeque;
@@ -12,13 +12,13 @@ use futures::Stream;
 
 use crate::error::Fatal;
 use crate::limits::CHECKPOINT_EXPORT_PIECES;
-use crate::rt::Crossing;
+use crate::rt::WakeRegistration;
 use crate::sync::{Mutex, unpoisoned};
 
 use super::database::CheckpointDb;
+use super::frame::FrameEncoder;
 use super::load::read;
 use super::meta::CheckpointMeta;
-use super::piece::Cutter;
 use super::store::Store;
 
 /// The content of one checkpoint, piece by piece. It stays that checkpoint's however long it is
@@ -26,12 +26,12 @@ use super::store::Store;
 /// last item; the last piece says that the image was whole.
 pub struct Export {
     /// Until the first poll: what to read.
-    start: Option<Reading>,
+    start: Option<PinnedCheckpoint>,
     pipe: Arc<Pipe>,
-    crossing: Crossing,
+    crossing: WakeRegistration,
 }
 
-struct Reading {
+struct PinnedCheckpoint {
     checkpoint_db: Arc<CheckpointDb>,
     meta: CheckpointMeta,
     images: Vec<fjall::Keyspace>,
@@ -40,17 +40,17 @@ struct Reading {
 #[derive(Default)]
 struct Pipe {
     state: Mutex<State>,
-    taken: Condvar,
+    not_full: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    pieces: VecDeque<Vec<u8>>,
+    frames: VecDeque<Vec<u8>>,
     /// The reader is through: with an error, or at the end.
     end: Option<io::Result<()>>,
     /// Nobody takes pieces any more.
     dropped: bool,
-    waiting: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 impl Store {
@@ -58,7 +58,7 @@ impl Store {
     /// the storage engine failed and was not opened since.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
         let (meta, images) = self.checkpoint_db().pinned()?;
-        let start = Reading {
+        let start = PinnedCheckpoint {
             checkpoint_db: self.checkpoint_db().clone(),
             meta: meta.clone(),
             images,
@@ -66,20 +66,20 @@ impl Store {
         let export = Export {
             start: Some(start),
             pipe: Arc::default(),
-            crossing: Crossing::default(),
+            crossing: WakeRegistration::default(),
         };
         Some((meta, export))
     }
 }
 
 /// The content of one checkpoint, to be read on a thread that may wait. It stays that checkpoint's.
-pub struct Walk(Reading);
+pub struct CheckpointScan(PinnedCheckpoint);
 
 impl Store {
     /// The newest checkpoint's content. Does not block. `None` as for [`Store::export`].
-    pub fn walk(&self) -> Option<Walk> {
+    pub fn scan(&self) -> Option<CheckpointScan> {
         let (meta, images) = self.checkpoint_db().pinned()?;
-        Some(Walk(Reading {
+        Some(CheckpointScan(PinnedCheckpoint {
             checkpoint_db: self.checkpoint_db().clone(),
             meta,
             images,
@@ -87,7 +87,7 @@ impl Store {
     }
 }
 
-impl Walk {
+impl CheckpointScan {
     /// The log index at which the checkpoint is.
     pub fn index(&self) -> u64 {
         self.0.meta.origin.index
@@ -98,7 +98,7 @@ impl Walk {
     /// # Errors
     /// As [`Store::load`], the sink's own included.
     pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
-        let Reading {
+        let PinnedCheckpoint {
             checkpoint_db,
             meta,
             images,
@@ -120,20 +120,20 @@ impl Stream for Export {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if let Some(reading) = this.start.take()
-            && let Err(error) = reading.spawn(this.pipe.clone())
+        if let Some(checkpoint) = this.start.take()
+            && let Err(error) = checkpoint.spawn(this.pipe.clone())
         {
             this.pipe.close(Err(error));
         }
         let mut state = this.pipe.state.lock();
-        if let Some(piece) = state.pieces.pop_front() {
-            this.pipe.taken.notify_one();
-            return Poll::Ready(Some(Ok(piece.into())));
+        if let Some(frame) = state.frames.pop_front() {
+            this.pipe.not_full.notify_one();
+            return Poll::Ready(Some(Ok(frame.into())));
         }
         match &mut state.end {
             Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
             None => {
-                state.waiting = Some(this.crossing.waker(context));
+                state.waker = Some(this.crossing.waker(context));
                 Poll::Pending
             }
         }
@@ -143,15 +143,15 @@ impl Stream for Export {
 impl Drop for Export {
     fn drop(&mut self) {
         self.pipe.state.lock().dropped = true;
-        self.pipe.taken.notify_one();
-        if let Some(reading) = self.start.take() {
+        self.pipe.not_full.notify_one();
+        if let Some(checkpoint) = self.start.take() {
             // The last hold on a superseded image removes its files: not on an executor.
-            let _ = std::thread::Builder::new().spawn(move || drop(reading));
+            let _ = std::thread::Builder::new().spawn(move || drop(checkpoint));
         }
     }
 }
 
-impl Reading {
+impl PinnedCheckpoint {
     fn spawn(self, pipe: Arc<Pipe>) -> io::Result<()> {
         let read = move || pipe.close(self.read(&pipe).map_err(io::Error::other));
         std::thread::Builder::new()
@@ -162,16 +162,16 @@ impl Reading {
 
     fn read(&self, pipe: &Pipe) -> Result<(), Fatal> {
         // One shard is read by one thread: the lock is never waited for.
-        let cutter = Mutex::<Cutter>::default();
-        let cut = || cutter.lock();
-        pipe.put(cut().head())?;
+        let encoder = Mutex::<FrameEncoder>::default();
+        let lock_encoder = || encoder.lock();
+        pipe.put(lock_encoder().head())?;
         let sink = |_| {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
-                let mut cutter = cut();
-                let mut pieces = cutter.chunk(&chunk).map_err(|why| Fatal::Corrupt {
-                    what: format!("invalid checkpoint chunk: {}", why.0),
+                let mut encoder = lock_encoder();
+                let mut frames = encoder.chunk(&chunk).map_err(|reason| Fatal::Corrupt {
+                    what: format!("invalid checkpoint chunk: {}", reason.0),
                 })?;
-                pieces.try_for_each(|piece| pipe.put(piece))
+                frames.try_for_each(|frame| pipe.put(frame))
             }
         };
         read(
@@ -182,22 +182,22 @@ impl Reading {
             sink,
             |_, _| {},
         )?;
-        pipe.put(cut().end())
+        pipe.put(lock_encoder().end())
     }
 }
 
 impl Pipe {
     /// Hands a piece over, waiting for room.
-    fn put(&self, piece: Vec<u8>) -> Result<(), Fatal> {
+    fn put(&self, frame: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
-        while state.pieces.len() >= CHECKPOINT_EXPORT_PIECES && !state.dropped {
-            state = unpoisoned(self.taken.wait(state));
+        while state.frames.len() >= CHECKPOINT_EXPORT_PIECES && !state.dropped {
+            state = unpoisoned(self.not_full.wait(state));
         }
         if state.dropped {
             return Err(Fatal::Setup("the checkpoint's reader has closed".into()));
         }
-        state.pieces.push_back(piece);
-        if let Some(waker) = state.waiting.take() {
+        state.frames.push_back(frame);
+        if let Some(waker) = state.waker.take() {
             waker.wake();
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Pipe {
     fn close(&self, result: io::Result<()>) {
         let mut state = self.state.lock();
         state.end = Some(result);
-        if let Some(waker) = state.waiting.take() {
+        if let Some(waker) = state.waker.take() {
             waker.wake();
         }
     }

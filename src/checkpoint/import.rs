@@ -7,11 +7,11 @@ use futures::stream::{Stream, StreamExt};
 
 use crate::value::{Digest, ImageError};
 
+use super::frame::{Decoded, FrameDecoder};
 use super::meta::{CheckpointMeta, Origin};
-use super::piece::{Joined, Joiner};
-use super::queue::Refused;
+use super::queue::PutError;
 use super::store::Store;
-use super::writer::{Feeder, Writer};
+use super::writer::{ChunkSink, Writer};
 
 /// A checkpoint that is being received. Dropped without [`Import::finish`] it is given up, and the
 /// one before stays.
@@ -20,10 +20,10 @@ use super::writer::{Feeder, Writer};
 /// one chunk more, which is as large as the largest entry.
 pub struct Import {
     writer: Writer,
-    feeder: Feeder,
-    joiner: Joiner,
+    sink: ChunkSink,
+    decoder: FrameDecoder,
     /// What the sender had, once all came.
-    announced: Option<Digest>,
+    expected_digest: Option<Digest>,
     sealed: bool,
 }
 
@@ -33,12 +33,12 @@ impl Store {
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleared away.
     pub fn import(&self, origin: Origin) -> io::Result<Import> {
-        let writer = self.begin_as(origin, true)?;
+        let writer = self.start_with(origin, true)?;
         Ok(Import {
-            feeder: writer.feeder(),
+            sink: writer.sink(),
             writer,
-            joiner: Joiner::default(),
-            announced: None,
+            decoder: FrameDecoder::default(),
+            expected_digest: None,
             sealed: false,
         })
     }
@@ -50,16 +50,16 @@ impl Import {
     ///
     /// # Errors
     /// When a piece is damaged or missing, or the disk fails: this can become no checkpoint.
-    pub async fn take_all(
+    pub async fn receive_all(
         &mut self,
-        mut pieces: impl Stream<Item = io::Result<Bytes>> + Unpin,
+        mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
     ) -> io::Result<()> {
-        while self.announced.is_none() {
-            let Some(piece) = pieces.next().await else {
-                let why = "the incoming checkpoint is truncated";
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
+        while self.expected_digest.is_none() {
+            let Some(frame) = frames.next().await else {
+                let reason = "the incoming checkpoint is truncated";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason));
             };
-            self.take(&piece?).await?;
+            self.receive(&frame?).await?;
         }
         self.seal().await
     }
@@ -68,24 +68,22 @@ impl Import {
     ///
     /// # Errors
     /// When the piece is damaged or none that can follow, or the disk fails.
-    pub async fn take(&mut self, piece: &Bytes) -> io::Result<()> {
+    pub async fn receive(&mut self, frame: &Bytes) -> io::Result<()> {
         // Only this feeds the checkpoint, so the room is still there behind the wait.
-        self.feeder.room(self.joiner.bytes() + piece.len()).await;
-        let number = self.joiner.pieces();
-        let joined = self.joiner.take(piece);
-        match joined.map_err(|error| bad_piece(number, &error))? {
-            Joined::End(digest) => self.announced = Some(digest),
-            Joined::Head | Joined::Part => {}
-            Joined::Chunk(chunk) => {
-                self.feeder
-                    .try_put(chunk)
-                    .map_err(|refused| match refused {
-                        Refused::Failed(error) => error,
-                        Refused::Full(_) => io::Error::other(
-                            "another producer filled the checkpoint queue: this is a bug",
-                        ),
-                    })?
-            }
+        self.sink
+            .wait_for_capacity(self.decoder.bytes() + frame.len())
+            .await;
+        let number = self.decoder.frames();
+        let decoded = self.decoder.decode(frame);
+        match decoded.map_err(|error| bad_frame(number, &error))? {
+            Decoded::End(digest) => self.expected_digest = Some(digest),
+            Decoded::Head | Decoded::Part => {}
+            Decoded::Chunk(chunk) => self.sink.try_put(chunk).map_err(|refused| match refused {
+                PutError::Failed(error) => error,
+                PutError::Full(_) => {
+                    io::Error::other("another producer filled the checkpoint queue: this is a bug")
+                }
+            })?,
         }
         Ok(())
     }
@@ -94,7 +92,7 @@ impl Import {
         if self.sealed {
             return Ok(());
         }
-        if let Some(digest) = self.announced {
+        if let Some(digest) = self.expected_digest {
             self.writer.seal(digest).await?;
             self.sealed = true;
         }
@@ -114,7 +112,7 @@ impl Import {
     }
 }
 
-fn bad_piece(number: u64, error: &ImageError) -> io::Error {
-    let what = format!("piece {number} of the incoming checkpoint: {}", error.0);
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn bad_frame(number: u64, error: &ImageError) -> io::Error {
+    let message = format!("piece {number} of the incoming checkpoint: {}", error.0);
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

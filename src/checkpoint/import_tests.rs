@@ -11,23 +11,23 @@ use crate::keyspace::Keyspace;
 use crate::limits::CHECKPOINT_PIECE_BYTES;
 use crate::sync::block_on;
 use crate::value::Digest;
-use crate::value::chunk::{begin_chunk, put_catalog};
+use crate::value::chunk::{put_catalog, start_chunk};
 
-use super::tests::{copy_at_once, load, model, write};
+use super::tests::{crash_copy, load, model, write};
 use super::*;
 
 /// The pieces of a checkpoint of a store of its own, with what they make.
-fn pieces(seed: u64, index: u64, entries: u64) -> (CheckpointMeta, Vec<Bytes>) {
+fn export_frames(seed: u64, index: u64, entries: u64) -> (CheckpointMeta, Vec<Bytes>) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     write(&store, index, &model(seed, entries), 3);
     let (meta, export) = store.export().unwrap();
-    let pieces = block_on(export.map(|piece| piece.unwrap()).collect::<Vec<Bytes>>());
-    (meta, pieces)
+    let frames = block_on(export.map(|frame| frame.unwrap()).collect::<Vec<Bytes>>());
+    (meta, frames)
 }
 
-fn take_all(import: &mut Import, pieces: &[Bytes]) -> std::io::Result<()> {
-    block_on(import.take_all(stream::iter(pieces.iter().cloned().map(Ok))))
+fn receive_all(import: &mut Import, frames: &[Bytes]) -> std::io::Result<()> {
+    block_on(import.receive_all(stream::iter(frames.iter().cloned().map(Ok))))
 }
 
 /// Begins to receive, waiting until what the one before left is cleared away.
@@ -37,28 +37,28 @@ fn import(store: &Store, meta: &CheckpointMeta) -> Import {
 }
 
 #[test]
-fn a_damaged_piece_is_refused_and_the_one_before_stands() {
-    let (meta, pieces) = pieces(2, 9, 2000);
-    assert!(pieces.len() > 10, "large entries travel in parts");
+fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
+    let (meta, frames) = export_frames(2, 9, 2000);
+    assert!(frames.len() > 10, "large entries travel in parts");
     assert!(
-        pieces
+        frames
             .iter()
-            .all(|piece| piece.len() < 2 * CHECKPOINT_PIECE_BYTES)
+            .all(|frame| frame.len() < 2 * CHECKPOINT_PIECE_BYTES)
     );
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let own = model(1, 300);
-    write(&store, 5, &own, 2);
+    let local = model(1, 300);
+    write(&store, 5, &local, 2);
     let flipped = |at: usize| {
-        let mut pieces = pieces.clone();
-        let mut bytes = pieces[at].to_vec();
+        let mut frames = frames.clone();
+        let mut bytes = frames[at].to_vec();
         let middle = bytes.len() / 2 + 9;
         bytes[middle] ^= 1;
-        pieces[at] = bytes.into();
-        pieces
+        frames[at] = bytes.into();
+        frames
     };
-    let without = |at: usize| [&pieces[..at], &pieces[at + 1..]].concat();
-    let last = pieces.len() - 1;
+    let without = |at: usize| [&frames[..at], &frames[at + 1..]].concat();
+    let last = frames.len() - 1;
     for bad in [
         flipped(0),
         flipped(3),
@@ -67,20 +67,20 @@ fn a_damaged_piece_is_refused_and_the_one_before_stands() {
         without(4),
     ] {
         let mut import = import(&store, &meta);
-        assert!(take_all(&mut import, &bad).is_err());
+        assert!(receive_all(&mut import, &bad).is_err());
         assert!(block_on(import.finish()).is_err());
         assert_eq!(store.newest().unwrap().origin.index, 5);
     }
     for broken in [0, 5, last] {
         let mut import = import(&store, &meta);
-        let cut = take_all(&mut import, &pieces[..broken]).unwrap_err();
-        assert_eq!(cut.kind(), std::io::ErrorKind::UnexpectedEof);
+        let error = receive_all(&mut import, &frames[..broken]).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
         assert!(block_on(import.finish()).is_err());
     }
     let mut import = import(&store, &meta);
-    take_all(&mut import, &pieces).unwrap();
+    receive_all(&mut import, &frames).unwrap();
     // Complete, and still not in place.
-    assert!(load(&store, 2).unwrap().unwrap().1 == own);
+    assert!(load(&store, 2).unwrap().unwrap().1 == local);
     let received = block_on(import.finish()).unwrap();
     assert_eq!(
         (received.entries, received.origin),
@@ -91,66 +91,75 @@ fn a_damaged_piece_is_refused_and_the_one_before_stands() {
 
 /// The pieces are whole, and the sender counted or summed wrongly: what it announced decides.
 #[test]
-fn what_was_announced_must_come() {
-    let (meta, good) = pieces(2, 9, 200);
+fn a_digest_mismatch_fails_the_import() {
+    let (meta, good) = export_frames(2, 9, 200);
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let (mut joiner, mut cutter) = (piece::Joiner::default(), piece::Cutter::default());
-    let mut forged: Vec<Bytes> = vec![cutter.head().into()];
-    for piece in &good {
-        if let piece::Joined::Chunk(chunk) = joiner.take(piece).unwrap() {
-            let pieces = cutter.chunk(&chunk).unwrap();
-            forged.extend(pieces.map(Bytes::from));
+    let (mut decoder, mut encoder) = (
+        frame::FrameDecoder::default(),
+        frame::FrameEncoder::default(),
+    );
+    let mut forged: Vec<Bytes> = vec![encoder.head().into()];
+    for frame in &good {
+        if let frame::Decoded::Chunk(chunk) = decoder.decode(frame).unwrap() {
+            let frames = encoder.chunk(&chunk).unwrap();
+            forged.extend(frames.map(Bytes::from));
         }
     }
     // As if there had been more.
     let mut chunk = Vec::new();
-    begin_chunk(&mut chunk);
+    start_chunk(&mut chunk);
     put_catalog(&mut chunk, b"catalog");
     // Counted, and no piece of it cut.
-    drop(cutter.chunk(&chunk).unwrap());
-    forged.push(cutter.end().into());
+    drop(encoder.chunk(&chunk).unwrap());
+    forged.push(encoder.end().into());
     let mut import = import(&store, &meta);
-    let refused = take_all(&mut import, &forged).unwrap_err();
-    assert!(refused.to_string().contains(", expected"), "{refused}");
+    let error = receive_all(&mut import, &forged).unwrap_err();
+    assert!(error.to_string().contains(", expected"), "{error}");
     assert!(block_on(import.finish()).is_err());
     assert!(store.newest().is_none());
 }
 
 #[test]
-fn a_crash_at_any_moment_of_a_receipt_leaves_one_whole_checkpoint() {
-    let (meta, pieces) = pieces(2, 9, 3000);
+fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
+    let (meta, frames) = export_frames(2, 9, 3000);
     let (dir, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let own = model(1, 300);
+    let local = model(1, 300);
     let store = Store::open(dir.path()).unwrap();
-    write(&store, 5, &own, 2);
+    write(&store, 5, &local, 2);
     let mut crashes = Vec::new();
-    let mut moment = |name: &str| loop {
+    let mut crash_point = |name: &str| loop {
         // The engine's own threads may write at any time.
-        if let Some(copy) = copy_at_once(dir.path(), &copies.path().join(name)) {
+        if let Some(copy) = crash_copy(dir.path(), &copies.path().join(name)) {
             break crashes.push(copy);
         }
     };
-    moment("before");
+    crash_point("before");
     let mut import = import(&store, &meta);
-    moment("begun");
-    for piece in &pieces[..pieces.len() / 2] {
-        block_on(import.take(piece)).unwrap();
+    crash_point("begun");
+    for frame in &frames[..frames.len() / 2] {
+        block_on(import.receive(frame)).unwrap();
     }
-    moment("half");
-    take_all(&mut import, &pieces[pieces.len() / 2..]).unwrap();
-    moment("received");
+    crash_point("half");
+    receive_all(&mut import, &frames[frames.len() / 2..]).unwrap();
+    crash_point("received");
     block_on(import.finish()).unwrap();
     block_on(store.idle());
-    moment("installed");
+    crash_point("installed");
     let found: Vec<u64> = crashes
         .iter()
         .map(|crash| {
             let store = Store::open(crash).unwrap();
             let (newest, all) = load(&store, 2).unwrap().unwrap();
-            let is_own = newest.origin.index == 5;
-            assert!(all == if is_own { own.clone() } else { model(2, 3000) });
-            assert_eq!(newest.received, !is_own);
+            let is_local = newest.origin.index == 5;
+            assert!(
+                all == if is_local {
+                    local.clone()
+                } else {
+                    model(2, 3000)
+                }
+            );
+            assert_eq!(newest.received, !is_local);
             newest.origin.index
         })
         .collect();
@@ -158,18 +167,18 @@ fn a_crash_at_any_moment_of_a_receipt_leaves_one_whole_checkpoint() {
 }
 
 #[test]
-fn one_checkpoint_is_written_at_a_time_whoever_it_is_from() {
-    let (meta, pieces) = pieces(2, 9, 10);
+fn imports_and_local_checkpoints_exclude_each_other() {
+    let (meta, frames) = export_frames(2, 9, 10);
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let own = store.begin(meta.origin.clone()).unwrap();
+    let local = store.start(meta.origin.clone()).unwrap();
     assert!(store.import(meta.origin.clone()).is_err());
-    drop(own);
+    drop(local);
     let mut import = import(&store, &meta);
-    assert!(store.begin(meta.origin.clone()).is_err());
-    take_all(&mut import, &pieces).unwrap();
+    assert!(store.start(meta.origin.clone()).is_err());
+    receive_all(&mut import, &frames).unwrap();
     assert!(
-        store.begin(meta.origin.clone()).is_err(),
+        store.start(meta.origin.clone()).is_err(),
         "until it is in place or let go"
     );
     drop(import);
@@ -179,58 +188,58 @@ fn one_checkpoint_is_written_at_a_time_whoever_it_is_from() {
 }
 
 /// What a shard of a running node takes, until it is told the end.
-fn take_part(supply: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPart {
+fn load_shard(reader: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPart {
     loop {
-        match supply.take(shard) {
+        match reader.take(shard) {
             SnapshotPart::Chunk(chunk) => {
                 keyspace.install_chunk(&chunk).unwrap();
             }
-            SnapshotPart::NotYet => block_on(supply.ready(shard)),
+            SnapshotPart::Pending => block_on(reader.ready(shard)),
             end => return end,
         }
     }
 }
 
 #[test]
-fn shards_are_supplied_together() {
+fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let meta = write(&store, 5, &model(1, 3000), 2);
     let mut first = None;
     for shards in [1, 4] {
-        let supply = Arc::new(store.supply(shards).unwrap());
+        let reader = Arc::new(store.snapshot_reader(shards).unwrap());
         let mut keyspaces: Vec<Keyspace> = (0..shards).map(|_| Keyspace::new(1)).collect();
-        let over = AtomicBool::new(false);
+        let done = AtomicBool::new(false);
         // All but the last take what there is, and are not told that it is over.
         let (last, others) = keyspaces.split_last_mut().unwrap();
         std::thread::scope(|scope| {
             for (shard, keyspace) in others.iter_mut().enumerate() {
-                let supply = supply.clone();
-                let over = &over;
+                let reader = reader.clone();
+                let done = &done;
                 scope.spawn(move || {
                     assert!(matches!(
-                        take_part(&supply, shard, keyspace),
-                        SnapshotPart::Whole
+                        load_shard(&reader, shard, keyspace),
+                        SnapshotPart::Complete
                     ));
                     assert!(
-                        over.load(Ordering::SeqCst),
+                        done.load(Ordering::SeqCst),
                         "told before the last was through"
                     );
                 });
             }
             std::thread::sleep(std::time::Duration::from_millis(100));
-            block_on(supply.ready(shards - 1));
+            block_on(reader.ready(shards - 1));
             assert!(matches!(
-                supply.take(shards - 1),
+                reader.take(shards - 1),
                 SnapshotPart::Chunk(chunk) if last.install_chunk(&chunk).is_ok()
             ));
-            over.store(true, Ordering::SeqCst);
+            done.store(true, Ordering::SeqCst);
             assert!(matches!(
-                take_part(&supply, shards - 1, last),
-                SnapshotPart::Whole
+                load_shard(&reader, shards - 1, last),
+                SnapshotPart::Complete
             ));
         });
-        block_on(supply.whole()).unwrap();
+        block_on(reader.completed()).unwrap();
         let mut sum = Digest::default();
         for keyspace in &keyspaces {
             sum += keyspace.digest();
@@ -241,21 +250,21 @@ fn shards_are_supplied_together() {
 }
 
 #[test]
-fn a_supply_that_fails_fails_for_every_shard() {
+fn a_snapshot_reader_failure_reaches_every_shard() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    assert!(store.supply(1).is_err(), "there is none");
+    assert!(store.snapshot_reader(1).is_err(), "there is none");
     write(&store, 5, &model(1, 3000), 2);
-    let supply = store.supply(2).unwrap();
+    let reader = store.snapshot_reader(2).unwrap();
     let mut keyspace = Keyspace::new(1);
-    supply.fail("shard 1 cannot".into());
-    let SnapshotPart::Failed(why) = take_part(&supply, 0, &mut keyspace) else {
+    reader.fail("shard 1 cannot".into());
+    let SnapshotPart::Failed(reason) = load_shard(&reader, 0, &mut keyspace) else {
         panic!("told to go on");
     };
-    assert_eq!(why, "shard 1 cannot");
-    assert!(block_on(supply.whole()).is_err());
+    assert_eq!(reason, "shard 1 cannot");
+    assert!(block_on(reader.completed()).is_err());
     // What nobody takes is not read to its end, and the store can go.
-    let unread = store.supply(1).unwrap();
+    let unread = store.snapshot_reader(1).unwrap();
     block_on(unread.ready(0));
-    drop((unread, supply));
+    drop((unread, reader));
 }

@@ -1,34 +1,34 @@
 //! Checkpoints on checkpoints, against a model that forgets nothing.
 
 use crate::limits::{CHECKPOINT_LAYERS_MAX, DATABASES};
-use crate::rt::dice::Dice;
+use crate::rt::test_rng::TestRng;
 use crate::sync::block_on;
 
-use super::row::{OTHER_SLOT, REMOVED_SLOT};
+use super::row::{META_SLOT, REMOVED_SLOT};
 use super::tests::{
-    Below, Model, begin, crash_at_any_moment, feed, images, load, model, refusal, row_of, tamper,
-    write,
+    Model, Previous, check_crash_points, expect_corrupt, feed, images, load, model, row_of,
+    start_checkpoint, tamper, write,
 };
 use super::*;
 
 const ALL_DATABASES: u16 = u16::MAX >> (16 - DATABASES);
 
 /// Changes, removes and adds a few keys, small ones and those of several rows.
-fn change(model: &mut Model, draws: &mut Dice) {
+fn change(model: &mut Model, rng: &mut TestRng) {
     let values: Vec<_> = model.values().cloned().collect();
     let keys: Vec<_> = model.keys().cloned().collect();
     for number in 0..30 {
-        let key = keys[draws.below(keys.len())].clone();
+        let key = keys[rng.below(keys.len())].clone();
         // The last ones are the large ones: they shrink, grow and vanish more often than others.
-        let large = keys[keys.len() - 1 - draws.below(9)].clone();
-        let value = values[draws.below(values.len())].clone();
-        let large_value = values[values.len() - 1 - draws.below(9)].clone();
+        let large = keys[keys.len() - 1 - rng.below(9)].clone();
+        let value = values[rng.below(values.len())].clone();
+        let large_value = values[values.len() - 1 - rng.below(9)].clone();
         match number % 6 {
             0 => drop(model.remove(&key)),
             1 => drop(model.insert((key.0, [&key.1[..], b"+"].concat()), value)),
-            2 if draws.below(3) == 0 => drop(model.remove(&large)),
-            3 if draws.below(3) == 0 => drop(model.insert(large, value)),
-            4 if draws.below(5) == 0 => drop(model.insert(key, large_value)),
+            2 if rng.below(3) == 0 => drop(model.remove(&large)),
+            3 if rng.below(3) == 0 => drop(model.insert(large, value)),
+            4 if rng.below(5) == 0 => drop(model.insert(key, large_value)),
             _ => drop(model.insert(key, value)),
         }
     }
@@ -42,8 +42,8 @@ fn write_changes(
     databases: u16,
     shards: usize,
 ) -> CheckpointMeta {
-    let writer = begin(store, index);
-    let before = writer.feeder().since().map(|_| Below {
+    let writer = start_checkpoint(store, index);
+    let before = writer.sink().since().map(|_| Previous {
         model: before,
         databases,
     });
@@ -52,25 +52,25 @@ fn write_changes(
 }
 
 #[test]
-fn layers_come_to_the_same_as_the_whole() {
+fn incremental_checkpoints_match_the_model() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(dir.path()).unwrap();
-    let mut draws = Dice(7);
+    let mut rng = TestRng(7);
     let mut now = model(1, 3000);
     let mut newest = write(&store, 1, &now, 3);
     let (mut layers, mut bases) = (0, 0);
     for index in 2..30 {
         let before = now.clone();
-        change(&mut now, &mut draws);
-        if draws.below(4) == 0 {
+        change(&mut now, &mut rng);
+        if rng.below(4) == 0 {
             // One that comes to nothing is no part of any.
-            let writer = begin(&store, index);
+            let writer = start_checkpoint(&store, index);
             feed(&writer, &model(index, 100), None, 2);
             drop(writer);
             block_on(store.idle());
         }
         // Emptied, or changed in a way that nobody has followed.
-        let databases = match draws.below(4) {
+        let databases = match rng.below(4) {
             0 => {
                 now.retain(|(db, _), _| *db != 1);
                 now.insert(
@@ -81,26 +81,26 @@ fn layers_come_to_the_same_as_the_whole() {
             }
             _ => ALL_DATABASES,
         };
-        let shards = 1 + draws.below(4);
+        let shards = 1 + rng.below(4);
         let meta = write_changes(&store, index, (&before, &now), databases, shards);
-        match newest.takes_layer() {
+        match newest.allows_layer() {
             true => layers += 1,
             false => bases += 1,
         }
         assert_eq!(
             meta.layers.len(),
-            if newest.takes_layer() {
+            if newest.allows_layer() {
                 newest.layers.len() + 1
             } else {
                 1
             }
         );
         newest = meta;
-        if draws.below(3) == 0 {
+        if rng.below(3) == 0 {
             drop(store);
             store = Store::open(dir.path()).unwrap();
         }
-        let (loaded, all) = load(&store, 1 + draws.below(5)).unwrap().unwrap();
+        let (loaded, all) = load(&store, 1 + rng.below(5)).unwrap().unwrap();
         assert!(all == now, "checkpoint {index}");
         assert_eq!(loaded, newest);
     }
@@ -111,7 +111,7 @@ fn layers_come_to_the_same_as_the_whole() {
 
 /// A few changed keys cost a few rows, and layers do not pile up for ever.
 #[test]
-fn a_layer_costs_what_changed() {
+fn layer_size_is_proportional_to_the_changes() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let mut now = model(1, 3000);
@@ -132,34 +132,34 @@ fn a_layer_costs_what_changed() {
 }
 
 #[test]
-fn a_crash_at_any_moment_leaves_no_mixture() {
+fn a_crash_never_mixes_two_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let mut draws = Dice(3);
+    let mut rng = TestRng(3);
     let mut now = model(1, 1000);
     write(&store, 1, &now, 2);
     // Two layers, then a base that takes the place of all.
-    for (index, is_whole) in [(2, false), (3, false), (4, true)] {
+    for (index, is_full) in [(2, false), (3, false), (4, true)] {
         let before = now.clone();
-        change(&mut now, &mut draws);
-        let writer = begin(&store, index);
-        let below = Below {
+        change(&mut now, &mut rng);
+        let writer = start_checkpoint(&store, index);
+        let previous = Previous {
             model: &before,
             databases: ALL_DATABASES,
         };
-        assert!(writer.feeder().since().is_some());
-        feed(&writer, &now, Some(below).filter(|_| !is_whole), 2);
-        crash_at_any_moment((dir.path(), &store), writer, (&before, &now));
+        assert!(writer.sink().since().is_some());
+        feed(&writer, &now, Some(previous).filter(|_| !is_full), 2);
+        check_crash_points((dir.path(), &store), writer, (&before, &now));
         let layers = store.newest().unwrap().layers.len() as u64;
-        assert_eq!(layers, if is_whole { 1 } else { index });
+        assert_eq!(layers, if is_full { 1 } else { index });
     }
 }
 
 #[test]
-fn a_row_that_is_missing_in_any_layer_is_noticed() {
-    let kept = tempfile::tempdir().unwrap();
+fn a_missing_row_in_any_layer_is_detected() {
+    let original = tempfile::tempdir().unwrap();
     {
-        let store = Store::open(kept.path()).unwrap();
+        let store = Store::open(original.path()).unwrap();
         let before = model(1, 300);
         write(&store, 1, &before, 1);
         let mut now = before.clone();
@@ -179,17 +179,17 @@ fn a_row_that_is_missing_in_any_layer_is_noticed() {
         ("image-2", b"key:8", true),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        super::tests::copy(kept.path(), dir.path());
+        super::tests::copy(original.path(), dir.path());
         tamper(dir.path(), image, |rows| {
             let (row, _) = row_of(rows, key);
             assert_eq!(is_removed(&row), removal);
             rows.remove(row).unwrap();
         });
-        let what = refusal(dir.path());
+        let message = expect_corrupt(dir.path());
         assert!(
-            what.contains("rows with checksum") && what.contains(image),
-            "{what}"
+            message.contains("rows with checksum") && message.contains(image),
+            "{message}"
         );
     }
-    const { assert!(OTHER_SLOT < REMOVED_SLOT) };
+    const { assert!(META_SLOT < REMOVED_SLOT) };
 }

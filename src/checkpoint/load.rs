@@ -9,12 +9,12 @@ use crate::error::Fatal;
 use crate::limits::CHECKPOINT_READ_BYTES;
 use crate::slot::{shard_of, slots_of};
 use crate::value::ImageError;
-use crate::value::chunk::{Record, begin_chunk};
+use crate::value::chunk::{Record, start_chunk};
 
 use super::database::CheckpointDb;
-use super::merge::{Fault, FaultKind, Floors, Merge};
+use super::merge::{Merge, MinLayers, RowError, RowErrorKind};
 use super::meta::{CheckpointMeta, image_name};
-use super::row::{OTHER_SLOT, RowReader, Tally};
+use super::row::{LayerChecksum, META_SLOT, RowReader};
 use super::store::Store;
 
 /// Entries between two calls of a load's `progress`, of one thread.
@@ -33,7 +33,7 @@ struct Load<'l> {
     meta: &'l CheckpointMeta,
     /// Of each layer.
     images: &'l [Keyspace],
-    floors: Floors,
+    min_layers: MinLayers,
     shards: usize,
     order: Order,
     next_shard: AtomicUsize,
@@ -67,7 +67,7 @@ impl Store {
             return Ok(None);
         };
         let to = (shards, Order::CountsFirst);
-        read_in(self.checkpoint_db(), &meta, &images, to, sink, progress)?;
+        read_in_order(self.checkpoint_db(), &meta, &images, to, sink, progress)?;
         Ok(Some(meta))
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn read<S>(
 where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
-    read_in(
+    read_in_order(
         checkpoint_db,
         meta,
         images,
@@ -94,7 +94,7 @@ where
     )
 }
 
-fn read_in<S>(
+fn read_in_order<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
     images: &[Keyspace],
@@ -109,7 +109,7 @@ where
         checkpoint_db,
         meta,
         images,
-        floors: Floors::new(&meta.layers),
+        min_layers: MinLayers::new(&meta.layers),
         shards,
         order,
         next_shard: AtomicUsize::new(0),
@@ -118,7 +118,7 @@ where
         progress: &progress,
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let results: Vec<Result<Vec<Tally>, Fatal>> = std::thread::scope(|scope| {
+    let results: Vec<Result<Vec<LayerChecksum>, Fatal>> = std::thread::scope(|scope| {
         let (load, sink) = (&load, &sink);
         let handles: Vec<_> = (0..threads.min(shards))
             .map(|_| scope.spawn(move || database::guarded(checkpoint_db.dir(), || load.run(sink))))
@@ -132,63 +132,64 @@ where
             })
             .collect()
     });
-    let mut tallies = vec![Tally::default(); meta.layers.len()];
+    let mut checksums = vec![LayerChecksum::default(); meta.layers.len()];
     for result in results {
-        add(&mut tallies, &result?);
+        add(&mut checksums, &result?);
     }
-    load.is_whole(&tallies)
+    load.verify(&checksums)
 }
 
-fn add(tallies: &mut [Tally], others: &[Tally]) {
-    for (tally, other) in tallies.iter_mut().zip(others) {
-        *tally += *other;
+fn add(checksums: &mut [LayerChecksum], others: &[LayerChecksum]) {
+    for (checksum, other) in checksums.iter_mut().zip(others) {
+        *checksum += *other;
     }
 }
 
 impl Load<'_> {
     /// One thread: shard after shard, until none is left. Answers which rows it has met, by layer.
-    fn run<S>(&self, sink: &(impl Fn(usize) -> S + Sync)) -> Result<Vec<Tally>, Fatal>
+    fn run<S>(&self, sink: &(impl Fn(usize) -> S + Sync)) -> Result<Vec<LayerChecksum>, Fatal>
     where
         S: FnMut(Vec<u8>) -> Result<(), Fatal>,
     {
-        let mut tallies = vec![Tally::default(); self.meta.layers.len()];
+        let mut checksums = vec![LayerChecksum::default(); self.meta.layers.len()];
         loop {
             let shard = self.next_shard.fetch_add(1, Ordering::Relaxed);
             if shard >= self.shards || self.failed.load(Ordering::Relaxed) {
-                return Ok(tallies);
+                return Ok(checksums);
             }
-            let result = self.shard(shard, sink(shard));
+            let result = self.load_shard(shard, sink(shard));
             if result.is_err() {
                 self.failed.store(true, Ordering::Relaxed);
             }
-            add(&mut tallies, &result?);
+            add(&mut checksums, &result?);
         }
     }
 
-    fn shard(
+    fn load_shard(
         &self,
         shard: usize,
         mut sink: impl FnMut(Vec<u8>) -> Result<(), Fatal>,
-    ) -> Result<Vec<Tally>, Fatal> {
+    ) -> Result<Vec<LayerChecksum>, Fatal> {
         let layers = &self.meta.layers;
-        let mut tallies = vec![Tally::default(); layers.len()];
+        let mut checksums = vec![LayerChecksum::default(); layers.len()];
         let mut chunk = Vec::new();
         let mut ranges: Vec<_> = slots_of(shard, self.shards).collect();
-        ranges.push(OTHER_SLOT..OTHER_SLOT + 1);
+        ranges.push(META_SLOT..META_SLOT + 1);
         if self.order == Order::CountsFirst {
             ranges.rotate_right(1);
         }
         for slots in ranges {
-            let is_other = slots.start == OTHER_SLOT;
-            let fault = |fault| self.fault(fault);
-            let mut rows = Merge::new(layers, self.images, &self.floors, slots).map_err(fault)?;
+            let is_meta = slots.start == META_SLOT;
+            let fault = |fault| self.to_fatal(fault);
+            let mut rows =
+                Merge::new(layers, self.images, &self.min_layers, slots).map_err(fault)?;
             let (mut reader, mut last) = (RowReader::default(), None);
             while let Some(row) = rows.next().map_err(fault)? {
                 // Of what is no entry each checkpoint has all.
-                if is_other && row.layer + 1 < layers.len() {
+                if is_meta && row.layer + 1 < layers.len() {
                     continue;
                 }
-                begin_chunk(&mut chunk);
+                start_chunk(&mut chunk);
                 let read = reader.read(&row.key, &row.value, |record, bytes| {
                     let is_stale =
                         matches!(&record, Record::Entry(entry) if rows.supersedes(&row, entry.key));
@@ -196,27 +197,27 @@ impl Load<'_> {
                         chunk.extend_from_slice(bytes);
                     }
                 });
-                read.map_err(|why| self.damaged(row.layer, &row.key, &why))?;
+                read.map_err(|reason| self.corrupt_row(row.layer, &row.key, &reason))?;
                 last = Some(row);
                 if chunk.len() >= CHECKPOINT_READ_BYTES {
                     sink(std::mem::take(&mut chunk))?;
                     if self.failed.load(Ordering::Relaxed) {
-                        return Ok(tallies);
+                        return Ok(checksums);
                     }
                 }
             }
-            if let (Err(why), Some(row)) = (reader.finish(), last) {
-                return Err(self.damaged(row.layer, &row.key, &why));
+            if let (Err(reason), Some(row)) = (reader.finish(), last) {
+                return Err(self.corrupt_row(row.layer, &row.key, &reason));
             }
             // Every shard reads those, and they count once.
-            if !is_other || shard == 0 {
-                add(&mut tallies, &rows.tallies);
+            if !is_meta || shard == 0 {
+                add(&mut checksums, &rows.checksums);
             }
         }
         if !chunk.is_empty() {
             sink(chunk)?;
         }
-        Ok(tallies)
+        Ok(checksums)
     }
 
     /// Counts a record; answers whether the shard gets it.
@@ -237,16 +238,16 @@ impl Load<'_> {
     }
 
     /// Whether every row was there that was written, and every entry that the shards had.
-    fn is_whole(&self, tallies: &[Tally]) -> Result<(), Fatal> {
-        for (layer, found) in self.meta.layers.iter().zip(tallies) {
-            if layer.tally != *found {
+    fn verify(&self, checksums: &[LayerChecksum]) -> Result<(), Fatal> {
+        for (layer, found) in self.meta.layers.iter().zip(checksums) {
+            if layer.checksum != *found {
                 let what = format!(
                     "checkpoint {}: found {} rows with checksum {:016x}, expected {} with {:016x}",
                     layer.image_name(),
                     found.rows,
                     found.sum,
-                    layer.tally.rows,
-                    layer.tally.sum
+                    layer.checksum.rows,
+                    layer.checksum.sum
                 );
                 return Err(Fatal::Corrupt { what });
             }
@@ -262,28 +263,30 @@ impl Load<'_> {
         Ok(())
     }
 
-    fn damaged(&self, layer: usize, row: &[u8], why: &ImageError) -> Fatal {
+    fn corrupt_row(&self, layer: usize, row: &[u8], reason: &ImageError) -> Fatal {
         Fatal::Corrupt {
             what: format!(
                 "checkpoint {}: row {}: {}",
                 self.meta.layers[layer].image_name(),
-                name(row),
-                why.0
+                format_row_key(row),
+                reason.0
             ),
         }
     }
 
-    fn fault(&self, fault: Fault) -> Fatal {
-        let error = match fault.what {
-            FaultKind::Damaged(why) => return self.damaged(fault.layer, &fault.row, &why),
-            FaultKind::Unreadable(error) => error,
+    fn to_fatal(&self, fault: RowError) -> Fatal {
+        let error = match fault.kind {
+            RowErrorKind::Corrupt(reason) => {
+                return self.corrupt_row(fault.layer, &fault.row, &reason);
+            }
+            RowErrorKind::Unreadable(error) => error,
         };
         match self.checkpoint_db.fatal(error) {
             Fatal::Corrupt { what } => Fatal::Corrupt {
                 what: format!(
                     "{what} ({}, after row {})",
                     self.meta.layers[fault.layer].image_name(),
-                    name(&fault.row)
+                    format_row_key(&fault.row)
                 ),
             },
             other => other,
@@ -292,7 +295,7 @@ impl Load<'_> {
 }
 
 /// How a row is named to a person: slot, database, form, and what follows.
-fn name(key: &[u8]) -> String {
+fn format_row_key(key: &[u8]) -> String {
     match key.split_first_chunk::<4>() {
         Some(([high, low, db, form], rest)) => format!(
             "slot {} database {db} form {form} \"{}\"",

@@ -16,42 +16,43 @@ use crate::value::ImageError;
 
 use super::meta::Layer;
 use super::row::{
-    GROUP_BYTES, OTHER_SLOT, REMOVED_SLOT, REMOVED_STEM_BYTES, Tally, check, entry_name, is_pack,
+    GROUP_BYTES, LayerChecksum, META_SLOT, REMOVED_PREFIX_BYTES, REMOVED_SLOT, check, entry_name,
+    is_pack,
 };
 
 /// From which layer on rows count, by slot and database.
-pub(super) struct Floors(Vec<[u8; DATABASES]>);
+pub(super) struct MinLayers(Vec<[u8; DATABASES]>);
 
-impl Floors {
+impl MinLayers {
     /// O(slots, databases and layers).
-    pub fn new(layers: &[Layer]) -> Floors {
-        let mut floors = vec![[0; DATABASES]; SLOTS];
+    pub fn new(layers: &[Layer]) -> MinLayers {
+        let mut min_layers = vec![[0; DATABASES]; SLOTS];
         for (number, layer) in (0u8..).zip(layers).skip(1) {
-            let mut kept = vec![0u16; SLOTS];
-            for one in &layer.kept {
-                let slots = one.slot_first as usize..(one.slot_end as usize).min(SLOTS);
-                let slots = kept.get_mut(slots).unwrap_or_default();
-                slots.iter_mut().for_each(|slot| *slot |= one.databases);
+            let mut inherited = vec![0u16; SLOTS];
+            for range in &layer.inherited {
+                let slots = range.slot_first as usize..(range.slot_end as usize).min(SLOTS);
+                let slots = inherited.get_mut(slots).unwrap_or_default();
+                slots.iter_mut().for_each(|slot| *slot |= range.databases);
             }
-            for (floors, kept) in floors.iter_mut().zip(kept) {
-                for (db, floor) in floors.iter_mut().enumerate() {
-                    if kept >> db & 1 == 0 {
-                        *floor = number;
+            for (min_layers, inherited) in min_layers.iter_mut().zip(inherited) {
+                for (db, min_layer) in min_layers.iter_mut().enumerate() {
+                    if inherited >> db & 1 == 0 {
+                        *min_layer = number;
                     }
                 }
             }
         }
-        Floors(floors)
+        MinLayers(min_layers)
     }
 
     /// Whether an entry's row of a layer counts, or what removes an older one.
-    fn admit(&self, layer: usize, key: &[u8]) -> bool {
+    fn applies(&self, layer: usize, key: &[u8]) -> bool {
         let Some(([high, low, db], _)) = key.split_first_chunk() else {
             return true;
         };
         let slot = u16::from_be_bytes([*high, *low]) as usize;
-        let floor = self.0.get(slot).and_then(|slot| slot.get(*db as usize));
-        floor.is_none_or(|floor| layer >= *floor as usize)
+        let min_layer = self.0.get(slot).and_then(|slot| slot.get(*db as usize));
+        min_layer.is_none_or(|min_layer| layer >= *min_layer as usize)
     }
 }
 
@@ -63,17 +64,17 @@ pub(super) struct Row {
 }
 
 /// What went wrong in which layer, behind which row.
-pub(super) struct Fault {
+pub(super) struct RowError {
     pub layer: usize,
     pub row: UserKey,
-    pub what: FaultKind,
+    pub kind: RowErrorKind,
 }
 
-pub(super) enum FaultKind {
+pub(super) enum RowErrorKind {
     /// The storage engine could not read on behind the row.
     Unreadable(fjall::Error),
     /// The row is not what was written.
-    Damaged(ImageError),
+    Corrupt(ImageError),
 }
 
 /// One sorted stream of rows.
@@ -85,20 +86,20 @@ struct Source {
     key: UserKey,
     value: UserValue,
     /// Bytes of the key that do not count in the order.
-    stem_bytes: usize,
+    prefix_bytes: usize,
     layer: usize,
 }
 
 /// The rows of a range of slots.
 pub(super) struct Merge<'l> {
-    floors: &'l Floors,
+    min_layers: &'l MinLayers,
     /// The source with the lowest key on top, of equal ones the newest.
     sources: BinaryHeap<Source>,
     last: Option<(UserKey, usize)>,
     /// The keys that layers set or remove in the last row's slot and database. Packs come after them.
     superseded: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
     /// Of every row that was read, by layer.
-    pub tallies: Vec<Tally>,
+    pub checksums: Vec<LayerChecksum>,
 }
 
 impl<'l> Merge<'l> {
@@ -106,20 +107,20 @@ impl<'l> Merge<'l> {
     pub fn new(
         layers: &[Layer],
         images: &[Keyspace],
-        floors: &'l Floors,
+        min_layers: &'l MinLayers,
         slots: Range<u16>,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, RowError> {
         let mut merge = Merge {
-            floors,
+            min_layers,
             sources: BinaryHeap::new(),
             last: None,
             superseded: HashSet::default(),
-            tallies: vec![Tally::default(); layers.len()],
+            checksums: vec![LayerChecksum::default(); layers.len()],
         };
         let [first, end] = [slots.start, slots.end].map(u16::to_be_bytes);
         for (number, (layer, image)) in layers.iter().zip(images).enumerate() {
             merge.add(number, 0, image, first.into()..end.into())?;
-            let runs = if slots.start < OTHER_SLOT {
+            let runs = if slots.start < META_SLOT {
                 layer.removed_runs
             } else {
                 0
@@ -127,9 +128,9 @@ impl<'l> Merge<'l> {
             for run in 0..runs {
                 let [high, low] = REMOVED_SLOT.to_be_bytes();
                 let [run_high, run_low] = run.to_be_bytes();
-                let place = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
-                let keys = place(first).into()..place(end).into();
-                merge.add(number, REMOVED_STEM_BYTES, image, keys)?;
+                let row_key = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
+                let keys = row_key(first).into()..row_key(end).into();
+                merge.add(number, REMOVED_PREFIX_BYTES, image, keys)?;
             }
         }
         Ok(merge)
@@ -138,19 +139,19 @@ impl<'l> Merge<'l> {
     fn add(
         &mut self,
         layer: usize,
-        stem_bytes: usize,
+        prefix_bytes: usize,
         image: &Keyspace,
         keys: Range<UserKey>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), RowError> {
         let mut source = Source {
             rows: image.range(keys.clone()),
             range: Box::new((image.clone(), keys)),
             key: UserKey::new(&[]),
             value: UserValue::new(&[]),
-            stem_bytes,
+            prefix_bytes,
             layer,
         };
-        if let Some((key, value)) = source.read(&mut self.tallies[layer])? {
+        if let Some((key, value)) = source.read(&mut self.checksums[layer])? {
             (source.key, source.value) = (key, value);
             self.sources.push(source);
         }
@@ -158,10 +159,10 @@ impl<'l> Merge<'l> {
     }
 
     /// The next row that counts, `None` behind the last.
-    pub fn next(&mut self) -> Result<Option<Row>, Fault> {
+    pub fn next(&mut self) -> Result<Option<Row>, RowError> {
         while let Some(mut source) = self.sources.peek_mut() {
-            let (layer, stem_bytes) = (source.layer, source.stem_bytes);
-            let (key, value) = match source.read(&mut self.tallies[layer])? {
+            let (layer, prefix_bytes) = (source.layer, source.prefix_bytes);
+            let (key, value) = match source.read(&mut self.checksums[layer])? {
                 Some((key, value)) => (
                     std::mem::replace(&mut source.key, key),
                     std::mem::replace(&mut source.value, value),
@@ -171,20 +172,21 @@ impl<'l> Merge<'l> {
                     (ended.key, ended.value)
                 }
             };
-            let merged = &key[stem_bytes..];
+            let merged = &key[prefix_bytes..];
             let last = self.last.as_ref();
-            if last.is_some_and(|(key, stem_bytes)| key[*stem_bytes..] == *merged) {
+            if last.is_some_and(|(key, prefix_bytes)| key[*prefix_bytes..] == *merged) {
                 continue;
             }
-            let group = last.and_then(|(key, stem_bytes)| key[*stem_bytes..].get(..GROUP_BYTES));
+            let group =
+                last.and_then(|(key, prefix_bytes)| key[*prefix_bytes..].get(..GROUP_BYTES));
             if !self.superseded.is_empty() && group != merged.get(..GROUP_BYTES) {
                 self.superseded = HashSet::default();
             }
             if layer > 0 {
                 self.superseded.extend(entry_name(merged).map(Box::from));
             }
-            self.last = Some((key.clone(), stem_bytes));
-            if stem_bytes == 0 && self.floors.admit(layer, merged) {
+            self.last = Some((key.clone(), prefix_bytes));
+            if prefix_bytes == 0 && self.min_layers.applies(layer, merged) {
                 return Ok(Some(Row { key, value, layer }));
             }
         }
@@ -200,7 +202,10 @@ impl<'l> Merge<'l> {
 
 impl Source {
     /// Reads the row behind the next and checks it.
-    fn read(&mut self, tally: &mut Tally) -> Result<Option<(UserKey, UserValue)>, Fault> {
+    fn read(
+        &mut self,
+        checksum: &mut LayerChecksum,
+    ) -> Result<Option<(UserKey, UserValue)>, RowError> {
         let row = match self.rows.next().map(fjall::Guard::into_inner) {
             Some(Err(error)) if lacks_descriptors(&error) => self.resume(),
             row => row,
@@ -208,13 +213,15 @@ impl Source {
         let Some(row) = row else {
             return Ok(None);
         };
-        let fault = |row: &UserKey, what| Fault {
+        let fault = |row: &UserKey, kind| RowError {
             layer: self.layer,
             row: row.clone(),
-            what,
+            kind,
         };
-        let (key, value) = row.map_err(|error| fault(&self.key, FaultKind::Unreadable(error)))?;
-        *tally += check(&key, &value).map_err(|why| fault(&key, FaultKind::Damaged(why)))?;
+        let (key, value) =
+            row.map_err(|error| fault(&self.key, RowErrorKind::Unreadable(error)))?;
+        *checksum +=
+            check(&key, &value).map_err(|reason| fault(&key, RowErrorKind::Corrupt(reason)))?;
         Ok(Some((key, value)))
     }
 
@@ -237,11 +244,11 @@ impl Source {
     }
 
     fn merged_key(&self) -> &[u8] {
-        self.key.get(self.stem_bytes..).unwrap_or_default()
+        self.key.get(self.prefix_bytes..).unwrap_or_default()
     }
 
     fn is_removal(&self) -> bool {
-        self.stem_bytes > 0
+        self.prefix_bytes > 0
     }
 }
 

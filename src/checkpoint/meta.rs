@@ -16,16 +16,16 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::{CHECKPOINT_LAYERS_MAX, CHECKPOINT_LAYERS_PART};
-use crate::value::chunk::{CHUNK_VERSION, Kept};
+use crate::limits::{CHECKPOINT_LAYERS_DIVISOR, CHECKPOINT_LAYERS_MAX};
+use crate::value::chunk::{CHUNK_VERSION, InheritedRange};
 use crate::value::{ImageError, ImageReader};
 
-use super::row::Tally;
+use super::row::LayerChecksum;
 
 const MANIFEST_VERSION: u8 = 3;
 
 /// To look at every key of a shard takes about as long as to write one key in so many.
-const LOOKS_FOR_A_WRITE: u64 = 8;
+const SCANS_PER_WRITE: u64 = 8;
 
 /// Where in the log an image stands, and what else of the node's state belongs to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -58,13 +58,13 @@ pub struct CheckpointMeta {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Layer {
     pub generation: u64,
-    pub tally: Tally,
+    pub checksum: LayerChecksum,
     /// Bytes of all rows, before the storage engine's own overhead.
     pub bytes: u64,
     /// Runs of rows that name removed keys.
     pub removed_runs: u16,
     /// Where older layers count. Nowhere in a base.
-    pub kept: Vec<Kept>,
+    pub inherited: Vec<InheritedRange>,
 }
 
 impl CheckpointMeta {
@@ -79,17 +79,17 @@ impl CheckpointMeta {
     }
 
     /// Whether the next checkpoint may be a layer on this one.
-    pub(super) fn takes_layer(&self) -> bool {
+    pub(super) fn allows_layer(&self) -> bool {
         let base_bytes = self.layers.first().map_or(0, |base| base.bytes);
-        let on_base_bytes = self.bytes() - base_bytes;
+        let layer_bytes = self.bytes() - base_bytes;
         self.layers.len() <= CHECKPOINT_LAYERS_MAX
-            && on_base_bytes <= base_bytes / CHECKPOINT_LAYERS_PART
+            && layer_bytes <= base_bytes / CHECKPOINT_LAYERS_DIVISOR
     }
 
     /// What the next checkpoint costs besides what changed until then, as bytes that are written.
-    pub fn next_bytes(&self) -> u64 {
-        match self.takes_layer() {
-            true => self.bytes() / LOOKS_FOR_A_WRITE,
+    pub fn next_cost_bytes(&self) -> u64 {
+        match self.allows_layer() {
+            true => self.bytes() / SCANS_PER_WRITE,
             false => self.bytes(),
         }
     }
@@ -111,11 +111,21 @@ impl CheckpointMeta {
         bytes.extend_from_slice(&origin.membership);
         put_shorts(&mut bytes, [self.layers.len() as u16]);
         for layer in &self.layers {
-            let Tally { rows, sum } = layer.tally;
+            let LayerChecksum { rows, sum } = layer.checksum;
             put_numbers(&mut bytes, [layer.generation, rows, sum, layer.bytes]);
-            put_shorts(&mut bytes, [layer.removed_runs, layer.kept.len() as u16]);
-            for kept in &layer.kept {
-                put_shorts(&mut bytes, [kept.databases, kept.slot_first, kept.slot_end]);
+            put_shorts(
+                &mut bytes,
+                [layer.removed_runs, layer.inherited.len() as u16],
+            );
+            for inherited in &layer.inherited {
+                put_shorts(
+                    &mut bytes,
+                    [
+                        inherited.databases,
+                        inherited.slot_first,
+                        inherited.slot_end,
+                    ],
+                );
             }
         }
         bytes.extend_from_slice(&xxh3_64(&bytes).to_le_bytes());
@@ -178,14 +188,14 @@ fn put_shorts<const N: usize>(bytes: &mut Vec<u8>, numbers: [u16; N]) {
 
 fn read_layer(reader: &mut ImageReader<'_>) -> Result<Layer, ImageError> {
     let generation = reader.u64()?;
-    let tally = Tally {
+    let checksum = LayerChecksum {
         rows: reader.u64()?,
         sum: reader.u64()?,
     };
     let bytes = reader.u64()?;
     let removed_runs = reader.u16()?;
-    let kept = (0..reader.u16()?).map(|_| {
-        Ok(Kept {
+    let inherited = (0..reader.u16()?).map(|_| {
+        Ok(InheritedRange {
             databases: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
@@ -193,10 +203,10 @@ fn read_layer(reader: &mut ImageReader<'_>) -> Result<Layer, ImageError> {
     });
     Ok(Layer {
         generation,
-        tally,
+        checksum,
         bytes,
         removed_runs,
-        kept: kept.collect::<Result<_, _>>()?,
+        inherited: inherited.collect::<Result<_, _>>()?,
     })
 }
 
@@ -205,14 +215,14 @@ mod tests {
     use super::*;
 
     fn sample() -> CheckpointMeta {
-        let layer = |generation, bytes, kept| Layer {
+        let layer = |generation, bytes, inherited| Layer {
             generation,
-            tally: Tally { rows: 5, sum: 99 },
+            checksum: LayerChecksum { rows: 5, sum: 99 },
             bytes,
             removed_runs: 2,
-            kept,
+            inherited,
         };
-        let kept = Kept {
+        let inherited = InheritedRange {
             databases: 3,
             slot_first: 0,
             slot_end: 99,
@@ -228,12 +238,15 @@ mod tests {
             generation: 12,
             entries: 7,
             received: true,
-            layers: vec![layer(10, 4096, vec![]), layer(12, 100, vec![kept, kept])],
+            layers: vec![
+                layer(10, 4096, vec![]),
+                layer(12, 100, vec![inherited, inherited]),
+            ],
         }
     }
 
     #[test]
-    fn a_manifest_comes_back_or_is_refused() {
+    fn a_manifest_round_trips_and_corruption_is_rejected() {
         let meta = sample();
         let bytes = meta.to_bytes();
         assert_eq!(CheckpointMeta::from_bytes(&bytes).unwrap(), meta);
@@ -249,18 +262,18 @@ mod tests {
     }
 
     #[test]
-    fn layers_come_to_an_end() {
+    fn layer_count_and_size_are_bounded() {
         let mut meta = sample();
         let layer = meta.layers[1].clone();
-        assert!(meta.takes_layer());
-        assert_eq!(meta.next_bytes(), 4196 / LOOKS_FOR_A_WRITE);
-        meta.layers[1].bytes = 4096 / CHECKPOINT_LAYERS_PART + 1;
-        assert!(!meta.takes_layer(), "too many bytes");
-        assert_eq!(meta.next_bytes(), meta.bytes());
+        assert!(meta.allows_layer());
+        assert_eq!(meta.next_cost_bytes(), 4196 / SCANS_PER_WRITE);
+        meta.layers[1].bytes = 4096 / CHECKPOINT_LAYERS_DIVISOR + 1;
+        assert!(!meta.allows_layer(), "too many bytes");
+        assert_eq!(meta.next_cost_bytes(), meta.bytes());
         meta.layers[1].bytes = 0;
         meta.layers.resize(CHECKPOINT_LAYERS_MAX, layer.clone());
-        assert!(meta.takes_layer());
+        assert!(meta.allows_layer());
         meta.layers.push(layer);
-        assert!(!meta.takes_layer(), "too many layers");
+        assert!(!meta.allows_layer(), "too many layers");
     }
 }

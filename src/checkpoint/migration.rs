@@ -12,9 +12,9 @@ use crate::legacy::checkpoint::{Manifest, RowReader};
 use crate::limits::CHECKPOINT_READ_BYTES;
 use crate::rt::failpoint;
 use crate::value::Digest;
-use crate::value::chunk::{ChunkReader, Record, begin_chunk};
+use crate::value::chunk::{ChunkReader, Record, start_chunk};
 
-use super::database::{MANIFEST, NEWEST, image_options, outrun, settle};
+use super::database::{MANIFEST, NEWEST, advance_seqno, flush, image_options};
 use super::meta::{CheckpointMeta, Origin, image_name};
 use super::run_writer::{RunWriter, WrittenRuns};
 
@@ -37,11 +37,11 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
         return Err(corrupt(dir, &format!("{source} is missing")));
     }
     let open = |name: &str| database.keyspace(name, image_options).map_err(failed);
-    outrun(database).map_err(|error| unwritable(dir, error))?;
+    advance_seqno(database).map_err(|error| unwritable(dir, error))?;
     if database.keyspace_exists(&target) {
         database.delete_keyspace(open(&target)?).map_err(failed)?;
         failpoint("partial-image-removed");
-        outrun(database).map_err(|error| unwritable(dir, error))?;
+        advance_seqno(database).map_err(|error| unwritable(dir, error))?;
     }
     let image = open(&target)?;
     failpoint("image-created");
@@ -68,7 +68,7 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     };
     manifest.insert(NEWEST, meta.to_bytes()).map_err(failed)?;
     failpoint("manifest-written");
-    settle(database, &manifest).map_err(|error| unwritable(dir, error))
+    flush(database, &manifest).map_err(|error| unwritable(dir, error))
 }
 
 /// Copies all records, and verifies them against the legacy manifest's digest.
@@ -80,8 +80,11 @@ fn copy(
 ) -> Result<WrittenRuns, Fatal> {
     let mut digest = Digest::default();
     let mut flush = |chunk: Vec<u8>| {
-        let mut records = ChunkReader::new(&chunk).map_err(|why| corrupt(dir, why.0))?;
-        while let Some((record, _)) = records.next_record().map_err(|why| corrupt(dir, why.0))? {
+        let mut records = ChunkReader::new(&chunk).map_err(|reason| corrupt(dir, reason.0))?;
+        while let Some((record, _)) = records
+            .next_record()
+            .map_err(|reason| corrupt(dir, reason.0))?
+        {
             if let Record::Entry(entry) = record {
                 digest += entry.digest();
             }
@@ -89,16 +92,16 @@ fn copy(
         writer.chunk(chunk).map_err(|error| unwritable(dir, error))
     };
     let (mut reader, mut chunk) = (RowReader::default(), Vec::new());
-    begin_chunk(&mut chunk);
+    start_chunk(&mut chunk);
     for row in source.iter() {
         let (key, value) = row.into_inner().map_err(|error| fatal(dir, error))?;
-        reader.read(&key, &value, &mut chunk).map_err(|why| {
+        reader.read(&key, &value, &mut chunk).map_err(|reason| {
             let key = key[..key.len().min(64)].escape_ascii();
-            corrupt(dir, &format!("row \"{key}\": {why}"))
+            corrupt(dir, &format!("row \"{key}\": {reason}"))
         })?;
         if reader.is_complete() && chunk.len() >= CHECKPOINT_READ_BYTES {
             flush(std::mem::take(&mut chunk))?;
-            begin_chunk(&mut chunk);
+            start_chunk(&mut chunk);
         }
     }
     flush(chunk)?;

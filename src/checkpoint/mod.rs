@@ -19,7 +19,7 @@
 //! Rows are in the order of slots, each with entries of one slot, so that a node with any number of
 //! shards, or a follower that takes over a range of slots, reads what it needs side by side.
 //!
-//! A checkpoint also comes from another node: an [`Export`] there, piece by piece (`piece.rs`), into
+//! A checkpoint also comes from another node: an [`Export`] there, piece by piece (`frame.rs`), into
 //! an [`Import`] here, which writes an image like any other, and a [`SnapshotReader`] that hands it to the
 //! shards of the running node.
 //!
@@ -42,6 +42,8 @@ mod database;
 #[cfg(not(feature = "sim"))]
 mod export;
 #[cfg(not(feature = "sim"))]
+mod frame;
+#[cfg(not(feature = "sim"))]
 mod import;
 #[cfg(not(feature = "sim"))]
 mod load;
@@ -51,8 +53,6 @@ mod merge;
 mod meta;
 #[cfg(not(feature = "sim"))]
 mod migration;
-#[cfg(not(feature = "sim"))]
-mod piece;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod queue;
 #[cfg_attr(feature = "sim", allow(dead_code))]
@@ -69,24 +69,24 @@ mod store;
 mod writer;
 
 #[cfg(not(feature = "sim"))]
-pub use export::{Export, Walk};
+pub use export::{CheckpointScan, Export};
 #[cfg(not(feature = "sim"))]
 pub use import::Import;
 pub use meta::{CheckpointMeta, Origin};
-pub use queue::Refused;
+pub use queue::PutError;
 #[cfg(feature = "sim")]
-pub use simulated::{CheckpointDb, Export, Feeder, Import, Store, Walk, Writer};
+pub use simulated::{CheckpointDb, CheckpointScan, ChunkSink, Export, Import, Store, Writer};
 pub use snapshot_reader::{SnapshotPart, SnapshotReader};
 #[cfg(not(feature = "sim"))]
 pub use store::Store;
 #[cfg(not(feature = "sim"))]
-pub use writer::{Feeder, Writer};
+pub use writer::{ChunkSink, Writer};
 
 #[cfg(test)]
 mod import_tests;
 #[cfg(test)]
 mod layer_tests;
 #[cfg(test)]
-pub(crate) mod tests;
+mod round_trip_tests;
 #[cfg(test)]
-mod way_tests;
+pub(crate) mod tests;

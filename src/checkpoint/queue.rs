@@ -18,7 +18,7 @@ use super::meta::CheckpointMeta;
 
 /// Why a chunk was not taken.
 #[derive(Debug)]
-pub enum Refused {
+pub enum PutError {
     /// No room; here is the chunk back.
     Full(Vec<u8>),
     /// The checkpoint failed, for this reason, or was given up.
@@ -62,7 +62,7 @@ struct State {
     /// Nothing is taken any more, for this reason.
     failed: Option<(io::ErrorKind, String)>,
     /// Who waits for room: at most one for each that feeds.
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 /// One checkpoint's chunks.
@@ -71,7 +71,7 @@ pub(super) struct Queue {
     /// Log index of the checkpoint that this one may be a layer on.
     since: Option<u64>,
     state: Mutex<State>,
-    arrived: Condvar,
+    not_empty: Condvar,
 }
 
 impl Queue {
@@ -95,35 +95,35 @@ impl Queue {
     }
 
     /// Takes a chunk when there is room. One that is larger than all the room goes in alone.
-    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), Refused> {
+    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         let mut state = self.state.lock();
         if state.failed.is_some() || state.end.is_some() {
-            return Err(Refused::Failed(state.failure()));
+            return Err(PutError::Failed(state.failure()));
         }
-        if !state.has_room(chunk.len()) {
-            return Err(Refused::Full(chunk));
+        if !state.has_capacity(chunk.len()) {
+            return Err(PutError::Full(chunk));
         }
         state.bytes += chunk.len();
         state.chunks.push_back(chunk);
-        self.arrived.notify_one();
+        self.not_empty.notify_one();
         Ok(())
     }
 
     /// Resolves when a chunk of `bytes` would be taken, or refused for good. Room is not kept for
     /// whom it wakes: try again.
-    pub async fn room(&self, bytes: usize) {
-        let room = poll_fn(|context| {
+    pub async fn wait_for_capacity(&self, bytes: usize) {
+        let capacity = poll_fn(|context| {
             let mut state = self.state.lock();
-            if state.failed.is_some() || state.end.is_some() || state.has_room(bytes) {
+            if state.failed.is_some() || state.end.is_some() || state.has_capacity(bytes) {
                 return Poll::Ready(());
             }
             let waker = context.waker();
-            if !state.waiting.iter().any(|other| other.will_wake(waker)) {
-                state.waiting.push(waker.clone());
+            if !state.wakers.iter().any(|other| other.will_wake(waker)) {
+                state.wakers.push(waker.clone());
             }
             Poll::Pending
         });
-        cross_thread(room).await;
+        cross_thread(capacity).await;
     }
 
     /// Has the image made durable and compared behind the chunks that are in.
@@ -135,7 +135,7 @@ impl Queue {
             return;
         }
         state.seal = Some(seal);
-        self.arrived.notify_one();
+        self.not_empty.notify_one();
     }
 
     /// Completes the checkpoint after the queued chunks, unless it fails or is aborted first.
@@ -147,13 +147,13 @@ impl Queue {
         }
         state.end = Some(End::Finish(outcome));
         state.wake_all();
-        self.arrived.notify_one();
+        self.not_empty.notify_one();
     }
 
     /// Aborts the checkpoint, unless the thread has already begun to publish it.
     pub fn abort(&self) {
         self.state.lock().abort();
-        self.arrived.notify_one();
+        self.not_empty.notify_one();
     }
 
     pub fn is_aborted(&self) -> bool {
@@ -190,7 +190,7 @@ impl Queue {
                 }
                 None => {}
             }
-            state = unpoisoned(self.arrived.wait(state));
+            state = unpoisoned(self.not_empty.wait(state));
         }
     }
 
@@ -201,13 +201,13 @@ impl Queue {
 }
 
 impl State {
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         self.chunks.is_empty() || self.bytes + bytes <= CHECKPOINT_QUEUE_BYTES
     }
 
     fn failure(&self) -> io::Error {
         match &self.failed {
-            Some((kind, why)) => io::Error::new(*kind, why.clone()),
+            Some((kind, reason)) => io::Error::new(*kind, reason.clone()),
             None => io::Error::other("the checkpoint was aborted"),
         }
     }
@@ -225,7 +225,7 @@ impl State {
     }
 
     fn wake_all(&mut self) {
-        self.waiting.drain(..).for_each(Waker::wake);
+        self.wakers.drain(..).for_each(Waker::wake);
     }
 }
 
@@ -248,15 +248,15 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn queued_bytes_are_bounded() {
         let queue = Arc::new(Queue::default());
         let mut taken = 0;
         let mut chunk = vec![0; 100_000];
         chunk = loop {
             match queue.try_put(chunk) {
                 Ok(()) => taken += 1,
-                Err(Refused::Full(back)) => break back,
-                Err(Refused::Failed(why)) => panic!("{why}"),
+                Err(PutError::Full(returned)) => break returned,
+                Err(PutError::Failed(reason)) => panic!("{reason}"),
             }
             chunk = vec![0; 100_000];
         };
@@ -266,13 +266,16 @@ mod tests {
         // Who waits is woken by room.
         let waiting = {
             let queue = queue.clone();
-            std::thread::spawn(move || block_on(queue.room(100_000)))
+            std::thread::spawn(move || block_on(queue.wait_for_capacity(100_000)))
         };
         assert!(matches!(queue.take(), Work::Chunk(_)));
         waiting.join().unwrap();
         // One that is larger than everything goes in alone.
         let huge = vec![0; CHECKPOINT_QUEUE_BYTES + 1];
-        assert!(matches!(queue.try_put(huge.clone()), Err(Refused::Full(_))));
+        assert!(matches!(
+            queue.try_put(huge.clone()),
+            Err(PutError::Full(_))
+        ));
         for _ in 1..taken {
             queue.take();
         }
@@ -280,7 +283,7 @@ mod tests {
         // Who waits is woken by a failure, and so is who waits for the outcome.
         let waiting = {
             let queue = queue.clone();
-            std::thread::spawn(move || block_on(queue.room(1)))
+            std::thread::spawn(move || block_on(queue.wait_for_capacity(1)))
         };
         queue.fail(&std::io::Error::other("the disk is full"));
         waiting.join().unwrap();

@@ -2,7 +2,7 @@
 //!
 //! | key bytes | meaning |
 //! |---|---|
-//! | 2 | slot, big-endian; [`OTHER_SLOT`] for what is of no slot; [`REMOVED_SLOT`] for removed keys |
+//! | 2 | slot, big-endian; [`META_SLOT`] for what is of no slot; [`REMOVED_SLOT`] for removed keys |
 //! | 1 | database |
 //! | 1 | form |
 //! | .. | form 0, an entry: its name |
@@ -36,20 +36,20 @@ use crate::value::ImageError;
 use crate::value::chunk::{Record, read_record};
 
 /// Stands where a slot would, behind all of them.
-pub(super) const OTHER_SLOT: u16 = SLOTS as u16;
+pub(super) const META_SLOT: u16 = SLOTS as u16;
 
 /// Stands where a slot would, behind everything else.
-pub(super) const REMOVED_SLOT: u16 = OTHER_SLOT + 1;
+pub(super) const REMOVED_SLOT: u16 = META_SLOT + 1;
 
 /// Bytes of a removed key's row before what its entry's row would have.
-pub(super) const REMOVED_STEM_BYTES: usize = 4;
+pub(super) const REMOVED_PREFIX_BYTES: usize = 4;
 
 /// Longest key of an entry that is its name. The storage engine takes keys of 65535 bytes.
 const KEY_BYTES_MAX: usize = 60_000;
 
 const ENTRY: u8 = 0;
 const PART: u8 = 1;
-const OTHER: u8 = 2;
+const META: u8 = 2;
 const PACK: u8 = 3;
 
 /// Bytes of a row's slot and database.
@@ -62,53 +62,53 @@ const CHECKSUM_BYTES: usize = 8;
 
 /// What a row's key begins with, in the order of rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct RowPrefix {
     /// Zeros behind the length.
     head: [u8; 12],
     length: u8,
 }
 
-impl Place {
-    fn new(slot: u16, db: u8, form: u8) -> Place {
+impl RowPrefix {
+    fn new(slot: u16, db: u8, form: u8) -> RowPrefix {
         let [high, low] = slot.to_be_bytes();
         let mut head = [0; 12];
         head[..4].copy_from_slice(&[high, low, db, form]);
-        Place { head, length: 4 }
+        RowPrefix { head, length: 4 }
     }
 
-    pub fn numbered(mut self, number: u64) -> Place {
+    pub fn numbered(mut self, number: u64) -> RowPrefix {
         self.head[4..].copy_from_slice(&number.to_be_bytes());
         self.length = 12;
         self
     }
 
     /// Of an entry. Its name follows.
-    pub fn of_entry(db: u8, key: &[u8]) -> Place {
-        Place::new(slot_of(key), db, ENTRY)
+    pub fn of_entry(db: u8, key: &[u8]) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, ENTRY)
     }
 
     /// Of an entry that goes into a pack, whose number follows.
-    pub fn of_packed(db: u8, key: &[u8]) -> Place {
-        Place::new(slot_of(key), db, PACK)
+    pub fn of_packed(db: u8, key: &[u8]) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, PACK)
     }
 
     /// Of an entry's record that is too long for one row. The numbers of its parts follow.
-    pub fn of_parts(db: u8, key: &[u8], number: u64) -> Place {
-        Place::new(slot_of(key), db, PART).numbered(number)
+    pub fn of_parts(db: u8, key: &[u8], number: u64) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, PART).numbered(number)
     }
 
     /// Of a record that is no entry.
-    pub fn of_other(db: u8, number: u64) -> Place {
-        Place::new(OTHER_SLOT, db, OTHER).numbered(number)
+    pub fn of_meta(db: u8, number: u64) -> RowPrefix {
+        RowPrefix::new(META_SLOT, db, META).numbered(number)
     }
 
     /// Of a removed key. Its name follows.
-    pub fn of_removed(run: u16, db: u8, key: &[u8]) -> Place {
+    pub fn of_removed(run: u16, db: u8, key: &[u8]) -> RowPrefix {
         let mut head = [0; 12];
         head[..2].copy_from_slice(&REMOVED_SLOT.to_be_bytes());
         head[2..4].copy_from_slice(&run.to_be_bytes());
-        head[4..8].copy_from_slice(&Place::of_entry(db, key).head[..4]);
-        Place { head, length: 8 }
+        head[4..8].copy_from_slice(&RowPrefix::of_entry(db, key).head[..4]);
+        RowPrefix { head, length: 8 }
     }
 
     fn bytes(&self) -> &[u8] {
@@ -141,12 +141,12 @@ pub(super) fn is_long(record: &[u8]) -> bool {
 /// Which rows a layer has: their number, and the sum of their checksums, which wraps. A row that is
 /// missing changes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct LayerChecksum {
     pub rows: u64,
     pub sum: u64,
 }
 
-impl AddAssign for Tally {
+impl AddAssign for LayerChecksum {
     fn add_assign(&mut self, other: Self) {
         self.rows += other.rows;
         self.sum = self.sum.wrapping_add(other.sum);
@@ -156,7 +156,7 @@ impl AddAssign for Tally {
 /// Makes rows, and counts them.
 #[derive(Default)]
 pub(super) struct RowWriter {
-    pub tally: Tally,
+    pub checksum: LayerChecksum,
     /// Bytes of keys and values.
     pub bytes: u64,
     key: Vec<u8>,
@@ -164,16 +164,16 @@ pub(super) struct RowWriter {
 }
 
 impl RowWriter {
-    /// Gives `emit` one row: its key from `place` and `name`, its value from `content`.
+    /// Gives `emit` one row: its key from `prefix` and `name`, its value from `content`.
     fn row<E>(
         &mut self,
-        place: &Place,
+        prefix: &RowPrefix,
         name: &[u8],
         content: [&[u8]; 2],
         emit: &mut impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.key.clear();
-        self.key.extend_from_slice(place.bytes());
+        self.key.extend_from_slice(prefix.bytes());
         self.key.extend_from_slice(name);
         self.value.clear();
         self.value.extend_from_slice(&[0; CHECKSUM_BYTES]);
@@ -182,7 +182,7 @@ impl RowWriter {
             .for_each(|part| self.value.extend_from_slice(part));
         let sum = checksum(&self.key, &self.value[CHECKSUM_BYTES..]);
         self.value[..CHECKSUM_BYTES].copy_from_slice(&sum.to_le_bytes());
-        self.tally += Tally { rows: 1, sum };
+        self.checksum += LayerChecksum { rows: 1, sum };
         self.bytes += (self.key.len() + self.value.len()) as u64;
         emit(&self.key, &self.value)
     }
@@ -190,36 +190,36 @@ impl RowWriter {
     /// The row of a whole record, or, with no content, of a removed key.
     pub fn record<E>(
         &mut self,
-        place: &Place,
+        prefix: &RowPrefix,
         name: &[u8],
         record: &[u8],
         mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.row(place, name, [record, &[]], &mut emit)
+        self.row(prefix, name, [record, &[]], &mut emit)
     }
 
     /// The row of an entry whose record is at the place of `number`.
     pub fn reference<E>(
         &mut self,
-        place: &Place,
+        prefix: &RowPrefix,
         name: &[u8],
         number: u64,
         mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.row(place, name, [&[LONG], &number.to_le_bytes()], &mut emit)
+        self.row(prefix, name, [&[LONG], &number.to_le_bytes()], &mut emit)
     }
 
     /// The rows of a record in parts, in their order.
     pub fn parts<E>(
         &mut self,
-        place: &Place,
+        prefix: &RowPrefix,
         record: &[u8],
         mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let length = (record.len() as u64).to_le_bytes();
         for (part, content) in (0u32..).zip(record.chunks(CHECKPOINT_ROW_BYTES)) {
             let head = if part == 0 { &length[..] } else { &[] };
-            self.row(place, &part.to_be_bytes(), [head, content], &mut emit)?;
+            self.row(prefix, &part.to_be_bytes(), [head, content], &mut emit)?;
         }
         Ok(())
     }
@@ -233,7 +233,7 @@ fn checksum(key: &[u8], content: &[u8]) -> u64 {
 ///
 /// # Errors
 /// When it is damaged.
-pub(super) fn check(key: &[u8], value: &[u8]) -> Result<Tally, ImageError> {
+pub(super) fn check(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageError> {
     let (sum, content) = value
         .split_first_chunk::<CHECKSUM_BYTES>()
         .ok_or(ImageError("too short"))?;
@@ -241,7 +241,7 @@ pub(super) fn check(key: &[u8], value: &[u8]) -> Result<Tally, ImageError> {
     if checksum(key, content) != sum {
         return Err(ImageError("checksum mismatch"));
     }
-    Ok(Tally { rows: 1, sum })
+    Ok(LayerChecksum { rows: 1, sum })
 }
 
 /// Puts the rows of an image, in their order and checked, back together to records.
@@ -294,7 +294,7 @@ impl RowReader {
             self.awaited.insert(u64::from_le_bytes(number));
             return Ok(());
         }
-        let record = whole_record(content)?;
+        let record = read_exact_record(content)?;
         if let Record::Entry(entry) = &record
             && entry.key != name
             && long_name(entry.key).as_deref() != Some(name)
@@ -323,7 +323,7 @@ impl RowReader {
             if !self.awaited.remove(&number) {
                 return Ok(());
             }
-            self.no_parts()?;
+            self.check_no_partial()?;
             let (length, rest) = content
                 .split_first_chunk::<8>()
                 .ok_or(ImageError("too short"))?;
@@ -349,11 +349,11 @@ impl RowReader {
             return Ok(());
         }
         let bytes = self.parts.take().map_or(Vec::new(), |parts| parts.bytes);
-        emit(whole_record(&bytes)?, &bytes);
+        emit(read_exact_record(&bytes)?, &bytes);
         Ok(())
     }
 
-    fn no_parts(&self) -> Result<(), ImageError> {
+    fn check_no_partial(&self) -> Result<(), ImageError> {
         match self.parts {
             None => Ok(()),
             Some(_) => Err(ImageError("preceding parts are missing")),
@@ -365,7 +365,7 @@ impl RowReader {
     /// # Errors
     /// When parts of an entry are missing.
     pub fn finish(&self) -> Result<(), ImageError> {
-        self.no_parts()?;
+        self.check_no_partial()?;
         match self.awaited.is_empty() {
             true => Ok(()),
             false => Err(ImageError("a preceding record is missing")),
@@ -373,7 +373,7 @@ impl RowReader {
     }
 }
 
-fn whole_record(bytes: &[u8]) -> Result<Record<'_>, ImageError> {
+fn read_exact_record(bytes: &[u8]) -> Result<Record<'_>, ImageError> {
     match read_record(bytes)? {
         (record, length) if length == bytes.len() => Ok(record),
         _ => Err(ImageError("trailing bytes after the record")),

@@ -12,14 +12,14 @@ use crate::database::io_error;
 use crate::disk;
 use crate::limits::{
     CHECKPOINT_PACK_BYTES, CHECKPOINT_PACKED_BYTES_MAX, CHECKPOINT_RESERVE_BYTES,
-    CHECKPOINT_RUN_BYTES_MAX, CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_PART,
+    CHECKPOINT_RUN_BYTES_MAX, CHECKPOINT_RUN_BYTES_MIN, CHECKPOINT_RUN_DIVISOR,
 };
 use crate::rt::memory;
 use crate::value::chunk::{ChunkReader, ENTRY_KEY_AT, REMOVED_KEY_AT, Record, read_record};
 use crate::value::{Digest, ImageError};
 
 use super::meta::Layer;
-use super::row::{Place, RowWriter, is_long, long_name};
+use super::row::{RowPrefix, RowWriter, is_long, long_name};
 
 /// Writes the rows of one checkpoint.
 pub(super) struct RunWriter<'d> {
@@ -33,7 +33,7 @@ pub(super) struct RunWriter<'d> {
     number: u64,
     digest: Digest,
     /// Entries that the shards said there are.
-    announced: u64,
+    expected_entries: u64,
     /// Short entries go into packs.
     packs: bool,
 }
@@ -59,7 +59,7 @@ struct Run {
 
 /// Rows to be made of a run's chunks.
 struct Item {
-    place: Place,
+    prefix: RowPrefix,
     name: Span,
     content: Content,
 }
@@ -88,7 +88,7 @@ const _: () = assert!(size_of::<Item>() <= 56);
 impl<'d> RunWriter<'d> {
     /// Begins an empty image, or a layer, of this generation.
     pub fn new(image: &'d Keyspace, generation: u64, packs: bool) -> Self {
-        let run_bytes = (memory::in_use() / CHECKPOINT_RUN_PART) as usize;
+        let run_bytes = (memory::in_use() / CHECKPOINT_RUN_DIVISOR) as usize;
         RunWriter {
             image,
             layer: Layer {
@@ -100,7 +100,7 @@ impl<'d> RunWriter<'d> {
             rows: RowWriter::default(),
             number: generation << 32,
             digest: Digest::default(),
-            announced: 0,
+            expected_entries: 0,
             packs,
         }
     }
@@ -122,56 +122,56 @@ impl<'d> RunWriter<'d> {
                 {
                     self.digest += entry.digest();
                     let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
-                    let place = Place::of_packed(entry.db, entry.key);
-                    self.run.add(place, name, Content::Packed(record_span));
+                    let prefix = RowPrefix::of_packed(entry.db, entry.key);
+                    self.run.add(prefix, name, Content::Packed(record_span));
                 }
                 Record::Entry(entry) => {
                     self.digest += entry.digest();
                     let name = record_span.key(ENTRY_KEY_AT, entry.key, &mut long_names);
-                    let place = Place::of_entry(entry.db, entry.key);
+                    let prefix = RowPrefix::of_entry(entry.db, entry.key);
                     if is_long(bytes) {
                         self.number += 1;
-                        let parts = Place::of_parts(entry.db, entry.key, self.number);
-                        self.run.add(place, name, Content::Reference(self.number));
+                        let parts = RowPrefix::of_parts(entry.db, entry.key, self.number);
+                        self.run.add(prefix, name, Content::Reference(self.number));
                         self.run
                             .add(parts, Span::default(), Content::Parts(record_span));
                     } else {
-                        self.run.add(place, name, Content::Record(record_span));
+                        self.run.add(prefix, name, Content::Record(record_span));
                     }
                 }
                 Record::Removed { db, key } => {
                     let name = record_span.key(REMOVED_KEY_AT, key, &mut long_names);
-                    let place = Place::of_removed(self.layer.removed_runs, db, key);
-                    self.run.add(place, name, Content::Removed);
+                    let prefix = RowPrefix::of_removed(self.layer.removed_runs, db, key);
+                    self.run.add(prefix, name, Content::Removed);
                     self.run.has_removed = true;
                 }
-                Record::Kept(kept) => self.layer.kept.push(kept),
+                Record::Inherited(range) => self.layer.inherited.push(range),
                 Record::Database { db, entries, .. } => {
-                    self.announced += entries;
-                    self.other(db, record_span);
+                    self.expected_entries += entries;
+                    self.add_meta(db, record_span);
                 }
                 Record::Catalog(image) => {
                     self.digest += Digest::of_catalog(image);
-                    self.other(0, record_span);
+                    self.add_meta(0, record_span);
                 }
-                Record::Tombstones(tombs) => self.other(tombs.db, record_span),
+                Record::Tombstones(tombs) => self.add_meta(tombs.db, record_span),
             }
             record_span.at += bytes.len();
         }
         self.run.bytes += chunk.len();
         self.run.chunks.push(chunk);
         self.run.chunks.append(&mut long_names);
-        if self.run.memory() >= self.run_bytes {
+        if self.run.memory_bytes() >= self.run_bytes {
             self.write_run()?;
         }
         Ok(())
     }
 
-    fn other(&mut self, db: u8, record: Span) {
+    fn add_meta(&mut self, db: u8, record: Span) {
         self.number += 1;
-        let place = Place::of_other(db, self.number);
+        let prefix = RowPrefix::of_meta(db, self.number);
         self.run
-            .add(place, Span::default(), Content::Record(record));
+            .add(prefix, Span::default(), Content::Record(record));
     }
 
     /// Makes the rows durable. A second call has nothing left to do.
@@ -179,9 +179,9 @@ impl<'d> RunWriter<'d> {
     /// # Errors
     /// When they cannot be written, or when entries are missing.
     pub fn complete(&mut self) -> io::Result<WrittenRuns> {
-        let (found, announced) = (self.digest.entries(), self.announced);
+        let (found, announced) = (self.digest.entries(), self.expected_entries);
         // A layer may do with fewer.
-        if found > announced || (found < announced && self.layer.kept.is_empty()) {
+        if found > announced || (found < announced && self.layer.inherited.is_empty()) {
             return Err(io::Error::other(format!(
                 "captured {found} entries, expected {announced}: this is a bug"
             )));
@@ -189,7 +189,7 @@ impl<'d> RunWriter<'d> {
         if !self.run.items.is_empty() {
             self.write_run()?;
         }
-        self.layer.tally = self.rows.tally;
+        self.layer.checksum = self.rows.checksum;
         self.layer.bytes = self.rows.bytes;
         Ok(WrittenRuns {
             digest: self.digest,
@@ -205,52 +205,52 @@ impl<'d> RunWriter<'d> {
         let mut run = std::mem::take(&mut self.run);
         let chunks = run.chunks;
         run.items.sort_unstable_by(|a, b| {
-            a.place
-                .cmp(&b.place)
+            a.prefix
+                .cmp(&b.prefix)
                 .then_with(|| a.name.of(&chunks).cmp(b.name.of(&chunks)))
         });
         let mut tables = self.image.start_ingestion().map_err(io_error)?;
-        let mut before: Option<&Item> = None;
+        let mut previous: Option<&Item> = None;
         let mut pack = Vec::new();
         for (at, item) in run.items.iter().enumerate() {
             let name = item.name.of(&chunks);
-            let is_twice = before.is_some_and(|before| {
-                before.place == item.place && before.name.of(&chunks) == name
+            let is_duplicate = previous.is_some_and(|previous| {
+                previous.prefix == item.prefix && previous.name.of(&chunks) == name
             });
-            before = Some(item);
+            previous = Some(item);
             let emit = |key: &[u8], value: &[u8]| tables.write(key, value);
             let written = match item.content {
                 // It came again in between.
-                Content::Removed if is_twice => Ok(()),
-                _ if is_twice => {
-                    let why = "an entry was captured twice: this is a bug";
-                    return Err(io::Error::other(why));
+                Content::Removed if is_duplicate => Ok(()),
+                _ if is_duplicate => {
+                    let reason = "an entry was captured twice: this is a bug";
+                    return Err(io::Error::other(reason));
                 }
-                Content::Removed => self.rows.record(&item.place, name, &[], emit),
+                Content::Removed => self.rows.record(&item.prefix, name, &[], emit),
                 Content::Record(record) => {
                     let record = record.of(&chunks);
-                    self.rows.record(&item.place, name, record, emit)
+                    self.rows.record(&item.prefix, name, record, emit)
                 }
                 Content::Packed(record) => {
                     pack.extend_from_slice(record.of(&chunks));
                     let next = run.items.get(at + 1);
                     if pack.len() < CHECKPOINT_PACK_BYTES
-                        && next.is_some_and(|next| next.place == item.place)
+                        && next.is_some_and(|next| next.prefix == item.prefix)
                     {
                         continue;
                     }
                     self.number += 1;
                     let written =
                         self.rows
-                            .record(&item.place.numbered(self.number), &[], &pack, emit);
+                            .record(&item.prefix.numbered(self.number), &[], &pack, emit);
                     pack.clear();
                     written
                 }
-                Content::Reference(number) => self.rows.reference(&item.place, name, number, emit),
-                Content::Parts(begin) => {
-                    let chunk = &chunks[begin.chunk as usize][begin.at..];
+                Content::Reference(number) => self.rows.reference(&item.prefix, name, number, emit),
+                Content::Parts(start) => {
+                    let chunk = &chunks[start.chunk as usize][start.at..];
                     let (_, length) = read_record(chunk).map_err(bad_chunk)?;
-                    self.rows.parts(&item.place, &chunk[..length], emit)
+                    self.rows.parts(&item.prefix, &chunk[..length], emit)
                 }
             };
             written.map_err(io_error)?;
@@ -265,13 +265,13 @@ impl<'d> RunWriter<'d> {
 
 impl Run {
     /// In bytes.
-    fn memory(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         self.bytes + self.items.len() * size_of::<Item>()
     }
 
-    fn add(&mut self, place: Place, name: Span, content: Content) {
+    fn add(&mut self, prefix: RowPrefix, name: Span, content: Content) {
         self.items.push(Item {
-            place,
+            prefix,
             name,
             content,
         });
@@ -288,7 +288,7 @@ impl Span {
 
     /// The name of a key that stands `at` bytes into the record of this span. One that had to be made
     /// comes behind the chunk, as one of its own.
-    fn key(self, at: usize, key: &[u8], made: &mut Vec<Vec<u8>>) -> Span {
+    fn key(self, at: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> Span {
         let Some(name) = long_name(key) else {
             return Span {
                 at: self.at + at,
@@ -297,9 +297,9 @@ impl Span {
             };
         };
         let bytes = name.len() as u32;
-        made.push(name);
+        long_names.push(name);
         Span {
-            chunk: self.chunk + made.len() as u32,
+            chunk: self.chunk + long_names.len() as u32,
             bytes,
             at: 0,
         }

@@ -21,10 +21,10 @@ use crate::rt::sim::{self, storage::Device};
 use crate::slot::{shard_of, slot_of};
 use crate::sync::Mutex;
 use crate::value::Digest;
-use crate::value::chunk::{ChunkReader, Kept, Record, begin_chunk};
+use crate::value::chunk::{ChunkReader, InheritedRange, Record, start_chunk};
 
 use super::meta::{CheckpointMeta, Layer, Origin};
-use super::queue::Refused;
+use super::queue::PutError;
 use super::snapshot_reader::SnapshotReader;
 
 /// The disk of a node's checkpoints, which outlives its processes.
@@ -39,12 +39,12 @@ pub struct Store {
 
 #[derive(Default)]
 struct Busy {
-    is: AtomicBool,
-    waiting: Mutex<Vec<Waker>>,
+    is_busy: AtomicBool,
+    wakers: Mutex<Vec<Waker>>,
 }
 
 /// A checkpoint under way.
-struct Sheet {
+struct PendingCheckpoint {
     origin: Origin,
     received: bool,
     since: Option<u64>,
@@ -55,33 +55,33 @@ struct Sheet {
     busy: Arc<Busy>,
 }
 
-impl Sheet {
+impl PendingCheckpoint {
     /// Puts the checkpoint in the place of the one before, or on it.
     fn publish(&self, chunks: &[Bytes]) -> io::Result<CheckpointMeta> {
         let mut checkpoint_db = self.checkpoint_db.0.lock();
-        let below = checkpoint_db.as_ref();
+        let previous = checkpoint_db.as_ref();
         let mut layer = Layer {
-            generation: below.map_or(1, |(meta, _)| meta.generation + 1),
+            generation: previous.map_or(1, |(meta, _)| meta.generation + 1),
             bytes: chunks.iter().map(|chunk| chunk.len() as u64).sum(),
             ..Layer::default()
         };
         let mut image = Image::default();
-        image.take(chunks, &mut layer.kept)?;
-        let below = below.filter(|_| !layer.kept.is_empty());
-        if let Some((_, chunks)) = below {
-            image.take_below(chunks, &layer.kept)?;
+        image.add_chunks(chunks, &mut layer.inherited)?;
+        let previous = previous.filter(|_| !layer.inherited.is_empty());
+        if let Some((_, chunks)) = previous {
+            image.inherit(chunks, &layer.inherited)?;
         }
-        if image.entries.len() as u64 != image.announced {
-            let (found, announced) = (image.entries.len(), image.announced);
+        if image.entries.len() as u64 != image.expected_entries {
+            let (found, announced) = (image.entries.len(), image.expected_entries);
             let what = format!("found {found} entries, expected {announced}: this is a bug");
             return Err(io::Error::other(what));
         }
-        let mut layers = below.map_or(Vec::new(), |(meta, _)| meta.layers.clone());
+        let mut layers = previous.map_or(Vec::new(), |(meta, _)| meta.layers.clone());
         layers.push(layer.clone());
         let meta = CheckpointMeta {
             origin: self.origin.clone(),
             generation: layer.generation,
-            entries: image.announced,
+            entries: image.expected_entries,
             received: self.received || self.is_ahead_of_log.load(Ordering::Relaxed),
             layers,
         };
@@ -96,13 +96,17 @@ struct Image {
     /// Records of entries, by database and key.
     entries: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
     removed: BTreeSet<(u8, Vec<u8>)>,
-    others: Vec<u8>,
-    announced: u64,
+    metadata: Vec<u8>,
+    expected_entries: u64,
 }
 
 impl Image {
     /// Takes what the shards have brought.
-    fn take(&mut self, chunks: &[Bytes], kept: &mut Vec<Kept>) -> io::Result<()> {
+    fn add_chunks(
+        &mut self,
+        chunks: &[Bytes],
+        inherited: &mut Vec<InheritedRange>,
+    ) -> io::Result<()> {
         for chunk in chunks {
             each_record(chunk, |record, bytes| match record {
                 Record::Entry(entry) => {
@@ -113,12 +117,12 @@ impl Image {
                 Record::Removed { db, key } => {
                     self.removed.insert((*db, key.to_vec()));
                 }
-                Record::Kept(one) => kept.push(*one),
+                Record::Inherited(range) => inherited.push(*range),
                 other => {
                     if let Record::Database { entries, .. } = other {
-                        self.announced += entries;
+                        self.expected_entries += entries;
                     }
-                    self.others.extend_from_slice(bytes);
+                    self.metadata.extend_from_slice(bytes);
                 }
             })?;
         }
@@ -126,18 +130,18 @@ impl Image {
     }
 
     /// Takes what still counts of the checkpoint before.
-    fn take_below(&mut self, chunks: &[Bytes], kept: &[Kept]) -> io::Result<()> {
+    fn inherit(&mut self, chunks: &[Bytes], inherited: &[InheritedRange]) -> io::Result<()> {
         for chunk in chunks {
             each_record(chunk, |record, bytes| {
                 let Record::Entry(entry) = record else {
                     return;
                 };
                 let (key, slot) = ((entry.db, entry.key.to_vec()), slot_of(entry.key));
-                let counts = |one: &Kept| {
-                    one.databases >> entry.db & 1 == 1
-                        && (one.slot_first..one.slot_end).contains(&slot)
+                let covers = |range: &InheritedRange| {
+                    range.databases >> entry.db & 1 == 1
+                        && (range.slot_first..range.slot_end).contains(&slot)
                 };
-                if kept.iter().any(counts) && !self.removed.contains(&key) {
+                if inherited.iter().any(covers) && !self.removed.contains(&key) {
                     self.entries.entry(key).or_insert_with(|| bytes.to_vec());
                 }
             })?;
@@ -147,21 +151,21 @@ impl Image {
 
     fn into_chunk(self) -> Vec<u8> {
         let mut chunk = Vec::new();
-        begin_chunk(&mut chunk);
-        chunk.extend(self.others);
+        start_chunk(&mut chunk);
+        chunk.extend(self.metadata);
         chunk.extend(self.entries.into_values().flatten());
         chunk
     }
 }
 
-impl Drop for Sheet {
+impl Drop for PendingCheckpoint {
     fn drop(&mut self) {
-        self.busy.is.store(false, Ordering::Release);
-        self.busy.waiting.lock().drain(..).for_each(Waker::wake);
+        self.busy.is_busy.store(false, Ordering::Release);
+        self.busy.wakers.lock().drain(..).for_each(Waker::wake);
     }
 }
 
-async fn disk(us_max: u64) {
+async fn disk_delay(us_max: u64) {
     sim::Sleep::new(Duration::from_micros(20 + sim::below(us_max))).await;
 }
 
@@ -177,11 +181,11 @@ fn digest_of(chunks: &[Bytes]) -> io::Result<Digest> {
     Ok(digest)
 }
 
-fn each_record(chunk: &[u8], mut take: impl FnMut(&Record<'_>, &[u8])) -> io::Result<()> {
-    let damaged = |error: crate::value::ImageError| io::Error::other(error.0.to_string());
-    let mut reader = ChunkReader::new(chunk).map_err(damaged)?;
-    while let Some((record, bytes)) = reader.next_record().map_err(damaged)? {
-        take(&record, bytes);
+fn each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::Result<()> {
+    let corrupt = |error: crate::value::ImageError| io::Error::other(error.0.to_string());
+    let mut reader = ChunkReader::new(chunk).map_err(corrupt)?;
+    while let Some((record, bytes)) = reader.next_record().map_err(corrupt)? {
+        visit(&record, bytes);
     }
     Ok(())
 }
@@ -189,7 +193,7 @@ fn each_record(chunk: &[u8], mut take: impl FnMut(&Record<'_>, &[u8])) -> io::Re
 /// The part of an image that shard `shard` of `shards` gets, as one chunk.
 fn part_of(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<Vec<u8>> {
     let mut part = Vec::new();
-    begin_chunk(&mut part);
+    start_chunk(&mut part);
     for chunk in chunks {
         each_record(chunk, |record, bytes| {
             let wanted = match record {
@@ -256,18 +260,18 @@ impl Store {
 
     /// # Errors
     /// `WouldBlock` while another is being written.
-    pub fn begin(&self, origin: Origin) -> io::Result<Writer> {
-        self.begin_as(origin, false)
+    pub fn start(&self, origin: Origin) -> io::Result<Writer> {
+        self.start_with(origin, false)
     }
 
-    fn begin_as(&self, origin: Origin, received: bool) -> io::Result<Writer> {
-        if self.busy.is.swap(true, Ordering::AcqRel) {
+    fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
+        if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let newest = self
             .newest()
-            .filter(|newest| !received && newest.takes_layer());
-        Ok(Writer(Arc::new(Sheet {
+            .filter(|newest| !received && newest.allows_layer());
+        Ok(Writer(Arc::new(PendingCheckpoint {
             origin,
             received,
             since: newest.map(|newest| newest.origin.index),
@@ -282,10 +286,10 @@ impl Store {
     /// Resolves when no checkpoint is being written.
     pub async fn idle(&self) {
         poll_fn(|context| {
-            if !self.busy.is.load(Ordering::Acquire) {
+            if !self.busy.is_busy.load(Ordering::Acquire) {
                 return Poll::Ready(());
             }
-            self.busy.waiting.lock().push(context.waker().clone());
+            self.busy.wakers.lock().push(context.waker().clone());
             Poll::Pending
         })
         .await;
@@ -301,48 +305,50 @@ impl Store {
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
         let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
         let digest = digest_of(&chunks).ok()?;
-        let mut pieces = vec![Bytes::copy_from_slice(&digest.to_bytes())];
-        pieces.extend(chunks);
-        let pieces = pieces.into_iter();
-        Some((meta, Export { pieces }))
+        let mut frames = vec![Bytes::copy_from_slice(&digest.to_bytes())];
+        frames.extend(chunks);
+        let frames = frames.into_iter();
+        Some((meta, Export { frames }))
     }
 
     /// # Errors
     /// `WouldBlock` while another is being written.
     pub fn import(&self, origin: Origin) -> io::Result<Import> {
-        let writer = self.begin_as(origin, true)?;
+        let writer = self.start_with(origin, true)?;
         Ok(Import { writer })
     }
 
     /// # Errors
     /// When there is no checkpoint, or it is damaged.
-    pub fn supply(&self, shards: usize) -> io::Result<SnapshotReader> {
+    pub fn snapshot_reader(&self, shards: usize) -> io::Result<SnapshotReader> {
         let checkpoint_db = self.checkpoint_db.0.lock().clone();
         let none = || io::Error::other("there is no checkpoint to read");
         let (_, chunks) = checkpoint_db.ok_or_else(none)?;
         let parts = (0..shards).map(|shard| part_of(&chunks, shard, shards));
-        Ok(SnapshotReader::of(parts.collect::<io::Result<_>>()?))
+        Ok(SnapshotReader::from_chunks(
+            parts.collect::<io::Result<_>>()?,
+        ))
     }
 }
 
 /// A checkpoint's content.
-pub struct Walk {
+pub struct CheckpointScan {
     index: u64,
     chunks: Vec<Vec<u8>>,
 }
 
 impl Store {
     /// The newest checkpoint's content.
-    pub fn walk(&self) -> Option<Walk> {
+    pub fn scan(&self) -> Option<CheckpointScan> {
         let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
-        Some(Walk {
+        Some(CheckpointScan {
             index: meta.origin.index,
             chunks: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
         })
     }
 }
 
-impl Walk {
+impl CheckpointScan {
     /// The log index at which the checkpoint is.
     pub fn index(&self) -> u64 {
         self.index
@@ -357,14 +363,14 @@ impl Walk {
 
 /// A checkpoint's content, piece by piece: its digest, then its chunks.
 pub struct Export {
-    pieces: std::vec::IntoIter<Bytes>,
+    frames: std::vec::IntoIter<Bytes>,
 }
 
 impl Stream for Export {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Poll::Ready(self.pieces.next().map(Ok))
+        Poll::Ready(self.frames.next().map(Ok))
     }
 }
 
@@ -376,16 +382,16 @@ pub struct Import {
 impl Import {
     /// # Errors
     /// When it is not what was announced.
-    pub async fn take_all(
+    pub async fn receive_all(
         &mut self,
-        mut pieces: impl Stream<Item = io::Result<Bytes>> + Unpin,
+        mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
     ) -> io::Result<()> {
         let early = || io::Error::from(io::ErrorKind::UnexpectedEof);
-        let announced = pieces.next().await.ok_or_else(early)??;
-        while let Some(piece) = pieces.next().await {
-            disk(300).await;
+        let announced = frames.next().await.ok_or_else(early)??;
+        while let Some(frame) = frames.next().await {
+            disk_delay(300).await;
             Device::Checkpoints.writable().await?;
-            self.writer.0.chunks.lock().push(piece?);
+            self.writer.0.chunks.lock().push(frame?);
         }
         let digest = digest_of(&self.writer.0.chunks.lock())?;
         if digest.to_bytes()[..] != announced[..] {
@@ -402,15 +408,15 @@ impl Import {
 }
 
 /// A checkpoint that is being written.
-pub struct Writer(Arc<Sheet>);
+pub struct Writer(Arc<PendingCheckpoint>);
 
 /// Brings chunks to it.
 #[derive(Clone)]
-pub struct Feeder(std::sync::Weak<Sheet>);
+pub struct ChunkSink(std::sync::Weak<PendingCheckpoint>);
 
 impl Writer {
-    pub fn feeder(&self) -> Feeder {
-        Feeder(Arc::downgrade(&self.0))
+    pub fn sink(&self) -> ChunkSink {
+        ChunkSink(Arc::downgrade(&self.0))
     }
 
     pub fn mark_ahead_of_log(&self) {
@@ -420,7 +426,7 @@ impl Writer {
     /// # Errors
     /// Where what was fed is damaged, or the disk is full.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
-        disk(20_000).await;
+        disk_delay(20_000).await;
         match self.0.received {
             true => Device::Checkpoints.healthy().await,
             false => Device::Checkpoints.writable().await?,
@@ -429,40 +435,40 @@ impl Writer {
         let chunks = std::mem::take(&mut *self.0.chunks.lock());
         let meta = self.0.publish(&chunks)?;
         // The crash that comes now finds it complete.
-        disk(500).await;
+        disk_delay(500).await;
         Ok(meta)
     }
 
     pub fn abort(self) {}
 }
 
-impl Feeder {
+impl ChunkSink {
     /// The log index of the checkpoint before, where only what changed since need be brought.
     pub fn since(&self) -> Option<u64> {
         self.0.upgrade()?.since
     }
 
     /// # Errors
-    /// [`Refused::Failed`] where the checkpoint was given up.
-    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), Refused> {
+    /// [`PutError::Failed`] where the checkpoint was given up.
+    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         match self.0.upgrade() {
-            Some(sheet) if !sheet.ended.load(Ordering::Relaxed) => {
-                sheet.chunks.lock().push(chunk.into());
+            Some(pending) if !pending.ended.load(Ordering::Relaxed) => {
+                pending.chunks.lock().push(chunk.into());
                 Ok(())
             }
-            _ => Err(Refused::Failed(io::Error::other(
+            _ => Err(PutError::Failed(io::Error::other(
                 "the checkpoint was aborted",
             ))),
         }
     }
 
-    pub async fn room(&self, _bytes: usize) {}
+    pub async fn wait_for_capacity(&self, _bytes: usize) {}
 
     /// # Errors
-    /// As [`Feeder::try_put`].
+    /// As [`ChunkSink::try_put`].
     pub async fn put(&self, chunk: Vec<u8>) -> io::Result<()> {
         match self.try_put(chunk) {
-            Err(Refused::Failed(error)) => Err(error),
+            Err(PutError::Failed(error)) => Err(error),
             _ => Ok(()),
         }
     }

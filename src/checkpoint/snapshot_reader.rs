@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar};
 use std::task::{Poll, Waker};
 
 use crate::error::Fatal;
-use crate::limits::CHECKPOINT_SUPPLY_CHUNKS;
+use crate::limits::CHECKPOINT_INSTALL_CHUNKS;
 use crate::rt::cross_thread;
 use crate::sync::{Mutex, unpoisoned};
 
@@ -27,9 +27,9 @@ pub enum SnapshotPart {
     Chunk(Vec<u8>),
     /// The next chunk is not there yet, or another shard is not through: wait for
     /// [`SnapshotReader::ready`].
-    NotYet,
+    Pending,
     /// Every shard has all of its part.
-    Whole,
+    Complete,
     /// The image is damaged, or a shard could not take it in. What was taken must not be shown.
     Failed(String),
 }
@@ -37,25 +37,25 @@ pub enum SnapshotPart {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    taken: Condvar,
+    not_full: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    lanes: Vec<Lane>,
+    queues: Vec<ShardQueue>,
     /// The image was read to its end and is whole.
-    read: bool,
+    is_verified: bool,
     failed: Option<String>,
     /// Nobody takes chunks any more.
     dropped: bool,
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 #[derive(Default)]
-struct Lane {
+struct ShardQueue {
     chunks: VecDeque<Vec<u8>>,
     /// The shard came back for more when there was none.
-    through: bool,
+    is_done: bool,
 }
 
 #[cfg(not(feature = "sim"))]
@@ -64,23 +64,27 @@ impl super::Store {
     ///
     /// # Errors
     /// When there is no checkpoint, or no thread for it.
-    pub fn supply(&self, shards: usize) -> io::Result<SnapshotReader> {
+    pub fn snapshot_reader(&self, shards: usize) -> io::Result<SnapshotReader> {
         let (meta, images) = self
             .checkpoint_db()
             .pinned()
             .ok_or_else(|| io::Error::other("there is no checkpoint to read"))?;
         let shared = Arc::<Shared>::default();
-        shared.state.lock().lanes.resize_with(shards, Lane::default);
-        let (checkpoint_db, to) = (self.checkpoint_db().clone(), shared.clone());
+        shared
+            .state
+            .lock()
+            .queues
+            .resize_with(shards, ShardQueue::default);
+        let (checkpoint_db, producer) = (self.checkpoint_db().clone(), shared.clone());
         let read = move || {
             let sink = |shard| {
-                let to = &to;
-                move |chunk| to.put(shard, chunk)
+                let producer = &producer;
+                move |chunk| producer.put(shard, chunk)
             };
             let result = super::load::read(&checkpoint_db, &meta, &images, shards, sink, |_, _| {});
-            let mut state = to.state.lock();
+            let mut state = producer.state.lock();
             match result {
-                Ok(()) => state.read = true,
+                Ok(()) => state.is_verified = true,
                 Err(error) => state.fail(error.to_string()),
             }
             state.wake_all();
@@ -95,55 +99,56 @@ impl super::Store {
 impl SnapshotReader {
     /// An image that is in memory already, as one chunk for each shard.
     #[cfg(feature = "sim")]
-    pub(super) fn of(parts: Vec<Vec<u8>>) -> SnapshotReader {
+    pub(super) fn from_chunks(parts: Vec<Vec<u8>>) -> SnapshotReader {
         let shared = Arc::<Shared>::default();
-        let lanes = parts.into_iter().map(|part| Lane {
+        let queues = parts.into_iter().map(|part| ShardQueue {
             chunks: [part].into(),
-            through: false,
+            is_done: false,
         });
-        shared.state.lock().lanes = lanes.collect();
-        shared.state.lock().read = true;
+        shared.state.lock().queues = queues.collect();
+        shared.state.lock().is_verified = true;
         SnapshotReader { shared }
     }
 
     /// What is there for `shard`. To come back means that it has taken in all it was given.
     pub fn take(&self, shard: usize) -> SnapshotPart {
         let mut state = self.shared.state.lock();
-        if let Some(why) = &state.failed {
-            return SnapshotPart::Failed(why.clone());
+        if let Some(reason) = &state.failed {
+            return SnapshotPart::Failed(reason.clone());
         }
-        if let Some(chunk) = state.lanes[shard].chunks.pop_front() {
-            self.shared.taken.notify_all();
+        if let Some(chunk) = state.queues[shard].chunks.pop_front() {
+            self.shared.not_full.notify_all();
             return SnapshotPart::Chunk(chunk);
         }
-        if state.read && !state.lanes[shard].through {
-            state.lanes[shard].through = true;
-            if state.is_whole() {
+        if state.is_verified && !state.queues[shard].is_done {
+            state.queues[shard].is_done = true;
+            if state.is_complete() {
                 state.wake_all();
             }
         }
-        if state.is_whole() {
-            SnapshotPart::Whole
+        if state.is_complete() {
+            SnapshotPart::Complete
         } else {
-            SnapshotPart::NotYet
+            SnapshotPart::Pending
         }
     }
 
     /// A shard cannot take in what it was given: nobody may show any of it.
-    pub fn fail(&self, why: String) {
+    pub fn fail(&self, reason: String) {
         let mut state = self.shared.state.lock();
-        state.fail(why);
+        state.fail(reason);
         state.wake_all();
-        self.shared.taken.notify_all();
+        self.shared.not_full.notify_all();
     }
 
-    /// Resolves when `shard` would not be told [`SnapshotPart::NotYet`]. Cancel-safe.
+    /// Resolves when `shard` would not be told [`SnapshotPart::Pending`]. Cancel-safe.
     pub async fn ready(&self, shard: usize) {
         self.shared
             .wait(|state| {
-                let lane = &state.lanes[shard];
-                let news = !lane.chunks.is_empty() || (state.read && !lane.through);
-                (news || state.is_whole() || state.failed.is_some()).then_some(())
+                let queue = &state.queues[shard];
+                let can_progress =
+                    !queue.chunks.is_empty() || (state.is_verified && !queue.is_done);
+                (can_progress || state.is_complete() || state.failed.is_some()).then_some(())
             })
             .await;
     }
@@ -152,10 +157,10 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// When the image is damaged, or a shard could not take it in.
-    pub async fn whole(&self) -> io::Result<()> {
+    pub async fn completed(&self) -> io::Result<()> {
         let wait = self.shared.wait(|state| match &state.failed {
-            Some(why) => Some(Err(io::Error::other(why.clone()))),
-            None => state.is_whole().then_some(Ok(())),
+            Some(reason) => Some(Err(io::Error::other(reason.clone()))),
+            None => state.is_complete().then_some(Ok(())),
         });
         wait.await
     }
@@ -164,7 +169,7 @@ impl SnapshotReader {
 impl Drop for SnapshotReader {
     fn drop(&mut self) {
         self.shared.state.lock().dropped = true;
-        self.shared.taken.notify_all();
+        self.shared.not_full.notify_all();
     }
 }
 
@@ -172,29 +177,29 @@ impl Shared {
     /// Hands a chunk over, waiting for room.
     fn put(&self, shard: usize, chunk: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
-        let over = |state: &State| state.dropped || state.failed.is_some();
-        while state.lanes[shard].chunks.len() >= CHECKPOINT_SUPPLY_CHUNKS && !over(&state) {
-            state = unpoisoned(self.taken.wait(state));
+        let is_stopped = |state: &State| state.dropped || state.failed.is_some();
+        while state.queues[shard].chunks.len() >= CHECKPOINT_INSTALL_CHUNKS && !is_stopped(&state) {
+            state = unpoisoned(self.not_full.wait(state));
         }
-        if over(&state) {
+        if is_stopped(&state) {
             return Err(Fatal::Setup(
                 "the shards stopped reading the checkpoint".into(),
             ));
         }
-        state.lanes[shard].chunks.push_back(chunk);
+        state.queues[shard].chunks.push_back(chunk);
         state.wake_all();
         Ok(())
     }
 
-    async fn wait<T>(&self, news: impl Fn(&State) -> Option<T>) -> T {
+    async fn wait<T>(&self, ready: impl Fn(&State) -> Option<T>) -> T {
         let found = poll_fn(|context| {
             let mut state = self.state.lock();
-            if let Some(news) = news(&state) {
-                return Poll::Ready(news);
+            if let Some(ready) = ready(&state) {
+                return Poll::Ready(ready);
             }
             let waker = context.waker();
-            if !state.waiting.iter().any(|other| other.will_wake(waker)) {
-                state.waiting.push(waker.clone());
+            if !state.wakers.iter().any(|other| other.will_wake(waker)) {
+                state.wakers.push(waker.clone());
             }
             Poll::Pending
         });
@@ -203,16 +208,16 @@ impl Shared {
 }
 
 impl State {
-    fn is_whole(&self) -> bool {
-        self.failed.is_none() && self.read && self.lanes.iter().all(|lane| lane.through)
+    fn is_complete(&self) -> bool {
+        self.failed.is_none() && self.is_verified && self.queues.iter().all(|queue| queue.is_done)
     }
 
     /// The first reason counts.
-    fn fail(&mut self, why: String) {
-        self.failed.get_or_insert(why);
+    fn fail(&mut self, reason: String) {
+        self.failed.get_or_insert(reason);
     }
 
     fn wake_all(&mut self) {
-        self.waiting.drain(..).for_each(Waker::wake);
+        self.wakers.drain(..).for_each(Waker::wake);
     }
 }

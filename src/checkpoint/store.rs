@@ -45,16 +45,16 @@ struct Job {
 /// Whether a checkpoint is being written or cleared away, and who waits until none is.
 #[derive(Default)]
 struct Busy {
-    is: AtomicBool,
+    is_busy: AtomicBool,
     /// The last checkpoint did not fit on the disk.
     ran_out_of_space: AtomicBool,
-    waiting: Mutex<Vec<Waker>>,
+    wakers: Mutex<Vec<Waker>>,
 }
 
 impl Busy {
     fn end(&self) {
-        self.is.store(false, Ordering::Release);
-        self.waiting.lock().drain(..).for_each(Waker::wake);
+        self.is_busy.store(false, Ordering::Release);
+        self.wakers.lock().drain(..).for_each(Waker::wake);
     }
 }
 
@@ -74,7 +74,7 @@ impl Store {
             let (checkpoint_db, busy) = (checkpoint_db.clone(), busy.clone());
             std::thread::Builder::new()
                 .name("checkpoint".into())
-                .spawn(move || work(&checkpoint_db, generation, &queue, &busy))
+                .spawn(move || run_jobs(&checkpoint_db, generation, &queue, &busy))
                 .map_err(|error| Fatal::io("starting a thread for", dir, error))?
         };
         Ok(Store {
@@ -96,20 +96,20 @@ impl Store {
     ///
     /// # Errors
     /// `WouldBlock` while another is being written or cleared away.
-    pub fn begin(&self, origin: Origin) -> io::Result<Writer> {
-        self.begin_as(origin, false)
+    pub fn start(&self, origin: Origin) -> io::Result<Writer> {
+        self.start_with(origin, false)
     }
 
-    /// As [`Store::begin`]; `received` says that the content comes from another node.
-    pub(super) fn begin_as(&self, origin: Origin, received: bool) -> io::Result<Writer> {
-        if self.busy.is.swap(true, Ordering::AcqRel) {
-            let why = "another checkpoint is being written";
-            return Err(io::Error::new(io::ErrorKind::WouldBlock, why));
+    /// As [`Store::start`]; `received` says that the content comes from another node.
+    pub(super) fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
+        if self.busy.is_busy.swap(true, Ordering::AcqRel) {
+            let reason = "another checkpoint is being written";
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
         }
         // What another node sends is whole.
         let newest = self
             .newest()
-            .filter(|newest| !received && newest.takes_layer());
+            .filter(|newest| !received && newest.allows_layer());
         let queue = Arc::new(Queue::new(newest.map(|newest| newest.origin.index)));
         let job = Job {
             origin,
@@ -132,9 +132,9 @@ impl Store {
     /// caller does. Cancel-safe.
     pub async fn idle(&self) {
         let idle = poll_fn(|context| {
-            let mut waiting = self.busy.waiting.lock();
+            let mut waiting = self.busy.wakers.lock();
             // Looked at under the lock: the end wakes whoever is in the list by then.
-            if !self.busy.is.load(Ordering::Acquire) {
+            if !self.busy.is_busy.load(Ordering::Acquire) {
                 return Poll::Ready(());
             }
             if !waiting.iter().any(|waker| waker.will_wake(context.waker())) {
@@ -177,13 +177,13 @@ impl Drop for Store {
 }
 
 /// The thread: one checkpoint after the other, until the store is dropped.
-fn work(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
+fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
     for generation in generation + 1.. {
         let Some(job) = next_job(checkpoint_db, jobs) else {
             return;
         };
         // Whatever happens, nobody waits for a thread that is gone.
-        let _ending = Ending {
+        let _guard = JobGuard {
             queue: &job.queue,
             busy,
         };
@@ -219,12 +219,12 @@ fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<Job>) -> Option<Job> {
     jobs.recv().ok()
 }
 
-struct Ending<'j> {
+struct JobGuard<'j> {
     queue: &'j Queue,
     busy: &'j Busy,
 }
 
-impl Drop for Ending<'_> {
+impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
         self.queue
             .fail(&io::Error::other("the checkpoint was aborted"));
@@ -240,8 +240,8 @@ fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result
         match job.queue.take() {
             Work::Chunk(chunk) => run_writer.chunk(chunk)?,
             Work::Seal(seal) => {
-                let sealed = sealed(&mut run_writer, seal.digest);
-                let failure = copied(&sealed);
+                let sealed = sync_and_verify(&mut run_writer, seal.digest);
+                let failure = clone_error(&sealed);
                 // Who does not wait any more gives the checkpoint up, too.
                 let _ = seal.outcome.send(sealed);
                 failure.map_or(Ok(()), Err)?;
@@ -272,28 +272,28 @@ fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result
         }
         result
     });
-    let failure = copied(&result);
+    let failure = clone_error(&result);
     let _ = outcome.send(result);
     failure.map_or(Ok(()), Err)
 }
 
 /// Makes the rows durable, and refuses them where they are not what the sender had.
-fn sealed(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
+fn sync_and_verify(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
     let runs_written = run_writer.complete()?;
     if runs_written.digest == digest {
         return Ok(());
     }
-    let what = format!(
+    let message = format!(
         "the received checkpoint has {} entries with digest {}, expected {} with {digest}",
         runs_written.digest.entries(),
         runs_written.digest,
         digest.entries()
     );
-    Err(io::Error::new(io::ErrorKind::InvalidData, what))
+    Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
 /// The error of a result, for a second place that wants it.
-fn copied<T>(result: &io::Result<T>) -> Option<io::Error> {
+fn clone_error<T>(result: &io::Result<T>) -> Option<io::Error> {
     let error = result.as_ref().err()?;
     Some(io::Error::new(error.kind(), error.to_string()))
 }

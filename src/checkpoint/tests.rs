@@ -12,8 +12,8 @@ use crate::error::Fatal;
 use crate::slot::{shard_of, slot_of, slots_of};
 use crate::sync::block_on;
 use crate::value::chunk::{
-    ChunkReader, Kept, Record, begin_chunk, put_database, put_entry, put_kept, put_removed,
-    put_tombstones,
+    ChunkReader, InheritedRange, Record, put_database, put_entry, put_inherited, put_removed,
+    put_tombstones, start_chunk,
 };
 use crate::value::{Text, Value};
 
@@ -61,58 +61,59 @@ pub(super) fn model(seed: u64, entries: u64) -> Model {
 
 /// What the checkpoint before holds, and in which databases it still counts.
 #[derive(Clone, Copy)]
-pub(super) struct Below<'m> {
+pub(super) struct Previous<'m> {
     pub model: &'m Model,
     pub databases: u16,
 }
 
-impl Below<'_> {
-    fn counts(&self, db: u8) -> bool {
+impl Previous<'_> {
+    fn is_inherited(&self, db: u8) -> bool {
         self.databases >> db & 1 == 1
     }
 }
 
 /// Writes a model as `shards` shards do, each on a thread of its own: all of it, or what differs from
 /// what is below.
-pub(super) fn feed(writer: &Writer, model: &Model, below: Option<Below<'_>>, shards: usize) {
+pub(super) fn feed(writer: &Writer, model: &Model, previous: Option<Previous<'_>>, shards: usize) {
     std::thread::scope(|scope| {
         for shard in 0..shards {
-            let feeder = writer.feeder();
+            let sink = writer.sink();
             scope.spawn(move || {
                 let mut chunk = Vec::new();
-                begin_chunk(&mut chunk);
-                let own = |key: &[u8]| shard_of(slot_of(key), shards) == shard;
+                start_chunk(&mut chunk);
+                let owned = |key: &[u8]| shard_of(slot_of(key), shards) == shard;
                 for db in 0..16 {
-                    let of_db = model.keys().filter(|(at, key)| *at == db && own(key));
+                    let of_db = model.keys().filter(|(at, key)| *at == db && owned(key));
                     put_database(&mut chunk, db, of_db.count() as u64, 7);
                 }
                 let tombstones: Vec<u64> = (0..256)
                     .map(|slot| (shard_of(slot, shards) == shard) as u64 * slot as u64)
                     .collect();
                 put_tombstones(&mut chunk, 3, 0, &tombstones);
-                if let Some(below) = below {
-                    put_changes(&mut chunk, below, model, (shard, shards));
+                if let Some(previous) = previous {
+                    put_changes(&mut chunk, previous, model, (shard, shards));
                 }
-                let is_below = |db: u8, key: &Vec<u8>, content: &(Vec<u8>, u64, u64)| {
-                    let below = below.filter(|below| below.counts(db));
-                    let before = below.and_then(|below| below.model.get(&(db, key.clone())));
+                let is_unchanged = |db: u8, key: &Vec<u8>, content: &(Vec<u8>, u64, u64)| {
+                    let previous = previous.filter(|previous| previous.is_inherited(db));
+                    let before =
+                        previous.and_then(|previous| previous.model.get(&(db, key.clone())));
                     before == Some(content)
                 };
                 for ((db, key), content) in model {
-                    if !own(key) || is_below(*db, key, content) {
+                    if !owned(key) || is_unchanged(*db, key, content) {
                         continue;
                     }
                     let (image, expires_at_ms, version) = content;
-                    begin_chunk(&mut chunk);
+                    start_chunk(&mut chunk);
                     let value =
                         Value::read_image(&mut crate::value::ImageReader::new(image)).unwrap();
                     put_entry(&mut chunk, *db, key, *expires_at_ms, *version, value.view());
                     if chunk.len() > 3000 {
-                        block_on(feeder.put(std::mem::take(&mut chunk))).unwrap();
+                        block_on(sink.put(std::mem::take(&mut chunk))).unwrap();
                     }
                 }
                 if !chunk.is_empty() {
-                    block_on(feeder.put(chunk)).unwrap();
+                    block_on(sink.put(chunk)).unwrap();
                 }
             });
         }
@@ -121,21 +122,26 @@ pub(super) fn feed(writer: &Writer, model: &Model, below: Option<Below<'_>>, sha
 
 /// Says where what is below still counts, and which keys are gone. Some of them came again: their
 /// entries follow.
-fn put_changes(chunk: &mut Vec<u8>, below: Below<'_>, model: &Model, place: (usize, usize)) {
-    for slots in slots_of(place.0, place.1) {
-        let kept = Kept {
-            databases: below.databases,
+fn put_changes(
+    chunk: &mut Vec<u8>,
+    previous: Previous<'_>,
+    model: &Model,
+    sharding: (usize, usize),
+) {
+    for slots in slots_of(sharding.0, sharding.1) {
+        let range = InheritedRange {
+            databases: previous.databases,
             slot_first: slots.start,
             slot_end: slots.end,
         };
-        put_kept(chunk, kept);
+        put_inherited(chunk, range);
     }
-    for (number, ((db, key), before)) in below.model.iter().enumerate() {
+    for (number, ((db, key), before)) in previous.model.iter().enumerate() {
         let now = model.get(&(*db, key.clone()));
-        let came_again = now.is_some_and(|now| now != before) && number % 2 == 0;
-        if shard_of(slot_of(key), place.1) == place.0
-            && below.counts(*db)
-            && (now.is_none() || came_again)
+        let recreated = now.is_some_and(|now| now != before) && number % 2 == 0;
+        if shard_of(slot_of(key), sharding.1) == sharding.0
+            && previous.is_inherited(*db)
+            && (now.is_none() || recreated)
         {
             put_removed(chunk, *db, key);
         }
@@ -143,9 +149,9 @@ fn put_changes(chunk: &mut Vec<u8>, below: Below<'_>, model: &Model, place: (usi
 }
 
 /// Begins a checkpoint, waiting until what the one before left is cleared away.
-pub(super) fn begin(store: &Store, index: u64) -> Writer {
+pub(super) fn start_checkpoint(store: &Store, index: u64) -> Writer {
     loop {
-        match store.begin(origin(index)) {
+        match store.start(origin(index)) {
             Ok(writer) => return writer,
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
         }
@@ -154,7 +160,7 @@ pub(super) fn begin(store: &Store, index: u64) -> Writer {
 }
 
 pub(super) fn write(store: &Store, index: u64, model: &Model, shards: usize) -> CheckpointMeta {
-    let writer = begin(store, index);
+    let writer = start_checkpoint(store, index);
     feed(&writer, model, None, shards);
     block_on(writer.finish()).unwrap()
 }
@@ -182,10 +188,10 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
                         }
                         Record::Tombstones(tombs) => {
                             assert_eq!(tombs.db, 3);
-                            let own = tombs
+                            let owned = tombs
                                 .iter()
                                 .filter(|(slot, _)| shard_of(*slot, shards) == shard);
-                            tombstones.lock().unwrap().extend(own);
+                            tombstones.lock().unwrap().extend(owned);
                         }
                         Record::Database {
                             cleared_version, ..
@@ -232,11 +238,11 @@ pub(super) fn copy(from: &Path, to: &Path) {
 }
 
 /// Every file below `dir` with its length and when it was last written.
-fn stamps(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
+fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let mut found = Vec::new();
     for entry in entries_of(dir) {
         match entry.metadata() {
-            Ok(meta) if meta.is_dir() => found.extend(stamps(&entry.path())),
+            Ok(meta) if meta.is_dir() => found.extend(file_stats(&entry.path())),
             Ok(meta) => found.push((entry.path(), meta.len(), meta.modified().unwrap())),
             // Removed since it was listed: the next look will differ.
             Err(_) => {}
@@ -248,12 +254,12 @@ fn stamps(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
 
 /// Copies `from` as it is at one moment, as a crash would leave it. `None` when it changed
 /// meanwhile.
-pub(crate) fn copy_at_once(from: &Path, to: &Path) -> Option<PathBuf> {
+pub(crate) fn crash_copy(from: &Path, to: &Path) -> Option<PathBuf> {
     // What an earlier try left behind is no part of this moment.
     let _ = std::fs::remove_dir_all(to);
-    let before = stamps(from);
+    let before = file_stats(from);
     copy(from, to);
-    (stamps(from) == before).then(|| to.to_path_buf())
+    (file_stats(from) == before).then(|| to.to_path_buf())
 }
 
 pub(super) fn images(dir: &Path) -> Vec<String> {
@@ -269,7 +275,7 @@ pub(super) fn images(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn what_was_written_is_loaded_by_any_number_of_shards() {
+fn a_checkpoint_loads_with_any_number_of_shards() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = (model(1, 2000), model(2, 3000));
     {
@@ -292,22 +298,22 @@ fn what_was_written_is_loaded_by_any_number_of_shards() {
 }
 
 #[test]
-fn a_checkpoint_that_is_not_finished_leaves_the_one_before() {
+fn an_unfinished_checkpoint_keeps_the_previous_one() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = (model(1, 500), model(2, 2000));
     let store = Store::open(dir.path()).unwrap();
     write(&store, 5, &first, 2);
-    let writer = begin(&store, 6);
-    assert!(store.begin(origin(7)).is_err(), "one at a time");
+    let writer = start_checkpoint(&store, 6);
+    assert!(store.start(origin(7)).is_err(), "one at a time");
     feed(&writer, &second, None, 2);
-    let feeder = writer.feeder();
+    let sink = writer.sink();
     drop(writer);
-    assert!(block_on(feeder.put(vec![1])).is_err());
+    assert!(block_on(sink.put(vec![1])).is_err());
     assert_eq!(store.newest().unwrap().origin.index, 5);
     assert!(load(&store, 2).unwrap().unwrap().1 == first);
 
     // Nor does one that is under way when the store goes.
-    let writer = begin(&store, 8);
+    let writer = start_checkpoint(&store, 8);
     feed(&writer, &second, None, 2);
     drop(store);
     assert!(block_on(writer.finish()).is_err());
@@ -326,7 +332,7 @@ fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
     for round in 0..20 {
         let store = Store::open(dir.path()).unwrap();
         write(&store, 2 * round + 1, &first, 1);
-        let writer = begin(&store, 2 * round + 2);
+        let writer = start_checkpoint(&store, 2 * round + 2);
         feed(&writer, &second, None, 1);
         let mut finishing = Box::pin(writer.finish());
         let early = (&mut finishing).now_or_never();
@@ -342,7 +348,7 @@ fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
 
 /// Copies the directory again and again while a checkpoint is completed, and loads what each copy has:
 /// the checkpoint before, then the new one.
-pub(super) fn crash_at_any_moment(
+pub(super) fn check_crash_points(
     (dir, store): (&Path, &Store),
     writer: Writer,
     (first, second): (&Model, &Model),
@@ -352,16 +358,16 @@ pub(super) fn crash_at_any_moment(
     let mut crashes = Vec::new();
     let finishing = std::thread::spawn(move || block_on(writer.finish()).unwrap());
     for number in 0.. {
-        let over = finishing.is_finished();
-        crashes.extend(copy_at_once(dir, &copies.path().join(number.to_string())));
-        if over && !crashes.is_empty() {
+        let done = finishing.is_finished();
+        crashes.extend(crash_copy(dir, &copies.path().join(number.to_string())));
+        if done && !crashes.is_empty() {
             break;
         }
     }
     let last_index = finishing.join().unwrap().origin.index;
     // What is left behind is cleared away after the end was reported: any moment of that will do.
     let last = copies.path().join("finished");
-    while copy_at_once(dir, &last).is_none() {}
+    while crash_copy(dir, &last).is_none() {}
     crashes.push(last);
     let mut newest = before;
     for crash in &crashes {
@@ -377,14 +383,14 @@ pub(super) fn crash_at_any_moment(
 }
 
 #[test]
-fn a_crash_at_any_moment_leaves_one_whole_checkpoint() {
+fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = (model(1, 300), model(2, 3000));
     let store = Store::open(dir.path()).unwrap();
     write(&store, 5, &first, 2);
-    let writer = begin(&store, 6);
+    let writer = start_checkpoint(&store, 6);
     feed(&writer, &second, None, 2);
-    crash_at_any_moment((dir.path(), &store), writer, (&first, &second));
+    check_crash_points((dir.path(), &store), writer, (&first, &second));
 }
 
 /// Changes the rows of an image behind the store's back.
@@ -406,7 +412,7 @@ pub(super) fn row_of(image: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) 
         .unwrap()
 }
 
-pub(super) fn refusal(dir: &Path) -> String {
+pub(super) fn expect_corrupt(dir: &Path) -> String {
     let store = Store::open(dir).unwrap();
     match load(&store, 2) {
         Err(Fatal::Corrupt { what }) => what,
@@ -418,9 +424,9 @@ pub(super) fn refusal(dir: &Path) -> String {
 }
 
 #[test]
-fn a_damaged_row_is_refused_by_name() {
-    let kept = tempfile::tempdir().unwrap();
-    write(&Store::open(kept.path()).unwrap(), 5, &model(1, 300), 2);
+fn a_corrupt_row_fails_the_load_and_is_named() {
+    let original = tempfile::tempdir().unwrap();
+    write(&Store::open(original.path()).unwrap(), 5, &model(1, 300), 2);
     type Change = fn(&fjall::Keyspace);
     let changes: [(&str, Change); 6] = [
         ("key:123\": checksum mismatch", |image| {
@@ -451,22 +457,25 @@ fn a_damaged_row_is_refused_by_name() {
             image.remove(row).unwrap();
         }),
     ];
-    for (said, change) in changes {
+    for (expected, change) in changes {
         let dir = tempfile::tempdir().unwrap();
-        copy(kept.path(), dir.path());
+        copy(original.path(), dir.path());
         tamper(dir.path(), "image-1", change);
-        let what = refusal(dir.path());
-        assert!(what.contains(said) && what.contains("image-1"), "{what}");
+        let what = expect_corrupt(dir.path());
+        assert!(
+            what.contains(expected) && what.contains("image-1"),
+            "{what}"
+        );
     }
 }
 
 #[test]
 fn a_flipped_byte_on_disk_is_never_served() {
-    let kept = tempfile::tempdir().unwrap();
+    let original = tempfile::tempdir().unwrap();
     let content = model(1, 300);
-    write(&Store::open(kept.path()).unwrap(), 5, &content, 2);
+    write(&Store::open(original.path()).unwrap(), 5, &content, 2);
     let mut tables = Vec::new();
-    let mut folders = vec![kept.path().to_path_buf()];
+    let mut folders = vec![original.path().to_path_buf()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap().flatten() {
             if entry.path().is_dir() {
@@ -480,26 +489,28 @@ fn a_flipped_byte_on_disk_is_never_served() {
     let table = tables.pop().unwrap();
     let length = std::fs::metadata(&table).unwrap().len() as usize;
     assert!(length > 1_000_000, "the image is in tables");
-    let mut refused = 0;
+    let mut rejected = 0;
     for step in 0..12 {
         let dir = tempfile::tempdir().unwrap();
-        copy(kept.path(), dir.path());
-        let path = dir.path().join(table.strip_prefix(kept.path()).unwrap());
+        copy(original.path(), dir.path());
+        let path = dir
+            .path()
+            .join(table.strip_prefix(original.path()).unwrap());
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[length * step / 12 + 1000] ^= 4;
         std::fs::write(&path, bytes).unwrap();
         let loaded = Store::open(dir.path()).and_then(|store| load(&store, 2));
         match loaded {
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
             // Not every byte of a table matters.
             Ok(loaded) => assert!(loaded.unwrap().1 == content),
         }
     }
-    assert!(refused > 8, "{refused} of 12");
+    assert!(rejected > 8, "{rejected} of 12");
 }
 
 #[test]
-fn a_disk_that_fails_costs_one_checkpoint() {
+fn a_disk_error_fails_only_the_current_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = (model(1, 300), model(2, 300));
     let store = Store::open(dir.path()).unwrap();
@@ -508,7 +519,7 @@ fn a_disk_that_fails_costs_one_checkpoint() {
     let (folder, aside) = (dir.path().join("keyspaces"), dir.path().join("aside"));
     std::fs::rename(&folder, &aside).unwrap();
     std::fs::write(&folder, b"in the way").unwrap();
-    let writer = begin(&store, 6);
+    let writer = start_checkpoint(&store, 6);
     assert!(block_on(writer.finish()).is_err());
     assert_eq!(store.newest().unwrap().origin.index, 5);
     std::fs::remove_file(&folder).unwrap();
@@ -518,22 +529,22 @@ fn a_disk_that_fails_costs_one_checkpoint() {
 }
 
 #[test]
-fn a_chunk_that_is_none_or_is_missing_fails_the_checkpoint() {
+fn a_malformed_or_missing_chunk_fails_the_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     write(&store, 5, &model(1, 10), 1);
-    let writer = begin(&store, 6);
+    let writer = start_checkpoint(&store, 6);
     writer
-        .feeder()
+        .sink()
         .try_put(vec![crate::value::chunk::CHUNK_VERSION, 99])
         .unwrap();
     let error = block_on(writer.finish()).unwrap_err();
     assert!(error.to_string().contains("unknown record type"), "{error}");
-    let writer = begin(&store, 7);
+    let writer = start_checkpoint(&store, 7);
     let mut chunk = Vec::new();
-    begin_chunk(&mut chunk);
+    start_chunk(&mut chunk);
     put_database(&mut chunk, 0, 3, 0);
-    writer.feeder().try_put(chunk).unwrap();
+    writer.sink().try_put(chunk).unwrap();
     let error = block_on(writer.finish()).unwrap_err();
     assert!(
         error.to_string().contains("captured 0 entries, expected 3"),
@@ -544,8 +555,8 @@ fn a_chunk_that_is_none_or_is_missing_fails_the_checkpoint() {
 }
 
 #[test]
-fn an_export_is_one_checkpoint_and_makes_one_elsewhere() {
-    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+fn an_export_stays_importable_after_it_is_superseded() {
+    let (dir, follower_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (first, second) = (model(1, 2000), model(2, 2000));
     let store = Store::open(dir.path()).unwrap();
     assert!(store.export().is_none());
@@ -553,17 +564,17 @@ fn an_export_is_one_checkpoint_and_makes_one_elsewhere() {
     let (meta, mut export) = store.export().unwrap();
     let (_, mut late) = store.export().unwrap();
     let (_, unread) = store.export().unwrap();
-    let (_, mut cut) = store.export().unwrap();
-    assert!(block_on(cut.next()).unwrap().is_ok());
-    drop((unread, cut));
-    let follower = Store::open(elsewhere.path()).unwrap();
+    let (_, mut partly_read) = store.export().unwrap();
+    assert!(block_on(partly_read.next()).unwrap().is_ok());
+    drop((unread, partly_read));
+    let follower = Store::open(follower_dir.path()).unwrap();
     let mut import = follower.import(meta.origin.clone()).unwrap();
-    block_on(import.take(&block_on(export.next()).unwrap().unwrap())).unwrap();
+    block_on(import.receive(&block_on(export.next()).unwrap().unwrap())).unwrap();
     // It goes on while it is superseded.
     for index in 6..9 {
         write(&store, index, &second, 2);
     }
-    block_on(import.take_all(export)).unwrap();
+    block_on(import.receive_all(export)).unwrap();
     let copied = block_on(import.finish()).unwrap();
     assert_eq!(
         (copied.entries, &copied.origin),
@@ -572,14 +583,14 @@ fn an_export_is_one_checkpoint_and_makes_one_elsewhere() {
     assert!(copied.received && !meta.received);
     assert!(load(&follower, 2).unwrap().unwrap().1 == first);
     let mut bytes = 0;
-    while let Some(piece) = block_on(late.next()) {
-        bytes += piece.unwrap().len() as u64;
+    while let Some(frame) = block_on(late.next()) {
+        bytes += frame.unwrap().len() as u64;
     }
     assert!(bytes > meta.bytes() / 2);
 }
 
 #[test]
-fn a_directory_is_used_by_one_store() {
+fn a_second_open_of_a_directory_fails() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let Err(Fatal::Setup(what)) = Store::open(dir.path()) else {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 
-use crate::rt::file::answer;
+use crate::rt::file::receive_from_thread;
 use crate::value::Digest;
 
 use super::meta::CheckpointMeta;
-use super::queue::{Queue, Refused, Seal};
+use super::queue::{PutError, Queue, Seal};
 
 /// A checkpoint that is being written. Dropped without [`Writer::finish`] it is given up.
 pub struct Writer {
@@ -19,7 +19,7 @@ pub struct Writer {
 
 /// Brings chunks to a checkpoint: one for each shard. Cheap to clone.
 #[derive(Clone)]
-pub struct Feeder {
+pub struct ChunkSink {
     queue: Arc<Queue>,
 }
 
@@ -32,8 +32,8 @@ impl Writer {
     }
 
     /// A way in for a shard.
-    pub fn feeder(&self) -> Feeder {
-        Feeder {
+    pub fn sink(&self) -> ChunkSink {
+        ChunkSink {
             queue: self.queue.clone(),
         }
     }
@@ -51,7 +51,7 @@ impl Writer {
     pub(super) async fn seal(&self, digest: Digest) -> io::Result<()> {
         let (outcome, done) = oneshot::channel();
         self.queue.seal(Seal { digest, outcome });
-        let done = answer(done).await;
+        let done = receive_from_thread(done).await;
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
 
@@ -66,7 +66,7 @@ impl Writer {
         let (outcome, done) = oneshot::channel();
         self.finishing = true;
         self.queue.finish(outcome);
-        let done = answer(done).await;
+        let done = receive_from_thread(done).await;
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
 }
@@ -79,9 +79,9 @@ impl Drop for Writer {
     }
 }
 
-impl Feeder {
+impl ChunkSink {
     /// The log index of the checkpoint before, where this one need only have what changed since: see
-    /// [`chunk::put_kept`](crate::value::chunk::put_kept). `None` when it has to be whole.
+    /// [`chunk::put_inherited`](crate::value::chunk::put_inherited). `None` when it has to be whole.
     pub fn since(&self) -> Option<u64> {
         self.queue.since()
     }
@@ -89,16 +89,16 @@ impl Feeder {
     /// Hands over a chunk when there is room for it.
     ///
     /// # Errors
-    /// [`Refused::Full`] gives the chunk back: wait for [`Feeder::room`]. [`Refused::Failed`] is
+    /// [`PutError::Full`] gives the chunk back: wait for [`ChunkSink::wait_for_capacity`]. [`PutError::Failed`] is
     /// the end of this checkpoint.
-    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), Refused> {
+    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         self.queue.try_put(chunk)
     }
 
     /// Resolves when a chunk of `bytes` would be taken, or refused for good. Another feeder may be
     /// quicker, so try again. Cancel-safe.
-    pub async fn room(&self, bytes: usize) {
-        self.queue.room(bytes).await;
+    pub async fn wait_for_capacity(&self, bytes: usize) {
+        self.queue.wait_for_capacity(bytes).await;
     }
 
     /// Hands over a chunk, waiting for room. Cancelled, the chunk is lost.
@@ -109,10 +109,10 @@ impl Feeder {
         loop {
             match self.try_put(chunk) {
                 Ok(()) => return Ok(()),
-                Err(Refused::Failed(why)) => return Err(why),
-                Err(Refused::Full(back)) => chunk = back,
+                Err(PutError::Failed(error)) => return Err(error),
+                Err(PutError::Full(returned)) => chunk = returned,
             }
-            self.room(chunk.len()).await;
+            self.wait_for_capacity(chunk.len()).await;
         }
     }
 }

@@ -18,10 +18,10 @@ enum Stage {
     #[default]
     None,
     /// It is under way for the first time.
-    Asked(u32),
-    Waits(u32, Wait),
+    Submitted(u32),
+    Blocked(u32, Wait),
     /// It waits, and the shard was told that the client is leaving.
-    Leaves(u32),
+    Cancelling(u32),
 }
 
 /// The command of one connection.
@@ -35,13 +35,13 @@ pub struct Blocking {
 impl Blocking {
     /// Whether one is not answered yet.
     #[inline]
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_in_flight(&self) -> bool {
         !matches!(self.stage, Stage::None)
     }
 
-    /// One with this hash is sent, with the place `number` for its reply.
-    pub fn begin(&mut self, number: u32, hash: u64) {
-        self.stage = Stage::Asked(number);
+    /// One with this hash is sent, with the place `seq` for its reply.
+    pub fn start(&mut self, seq: u32, hash: u64) {
+        self.stage = Stage::Submitted(seq);
         self.last = (hash, false);
     }
 
@@ -51,38 +51,38 @@ impl Blocking {
     }
 
     /// It waits from now on. Answers the place of its reply.
-    pub fn waits(&mut self, wait: Wait) -> Option<u32> {
-        let Stage::Asked(number) = self.stage else {
+    pub fn set_blocked(&mut self, wait: Wait) -> Option<u32> {
+        let Stage::Submitted(seq) = self.stage else {
             return None;
         };
-        self.stage = Stage::Waits(number, wait);
+        self.stage = Stage::Blocked(seq, wait);
         self.last.1 = !wait.may_end_now;
-        Some(number)
+        Some(seq)
     }
 
     /// What is waited for.
     pub fn wait(&self) -> Option<Wait> {
         match self.stage {
-            Stage::Waits(_, wait) => Some(wait),
+            Stage::Blocked(_, wait) => Some(wait),
             _ => None,
         }
     }
 
     /// What is waited for, once: the client is leaving, and the shard is to be told. It will answer with
     /// nothing, or with what was on its way.
-    pub fn leave(&mut self) -> Option<Wait> {
-        let Stage::Waits(number, wait) = self.stage else {
+    pub fn cancel(&mut self) -> Option<Wait> {
+        let Stage::Blocked(seq, wait) = self.stage else {
             return None;
         };
-        self.stage = Stage::Leaves(number);
+        self.stage = Stage::Cancelling(seq);
         Some(wait)
     }
 
-    /// The reply came for which place `answered` was reserved.
+    /// The reply came for which place `replied_seq` was reserved.
     #[cold]
-    pub fn answered(&mut self, answered: u32) {
-        if let Stage::Asked(number) | Stage::Waits(number, _) | Stage::Leaves(number) = self.stage
-            && number == answered
+    pub fn on_reply(&mut self, replied_seq: u32) {
+        if let Stage::Submitted(seq) | Stage::Blocked(seq, _) | Stage::Cancelling(seq) = self.stage
+            && seq == replied_seq
         {
             self.stage = Stage::None;
         }

@@ -18,7 +18,7 @@ use crate::shard::{Caller, DEMOTED};
 use super::blocking::{Blocking, Wait};
 use super::forwarding::Forwarding;
 use super::read_window::Window;
-use super::source_link::FollowReport;
+use super::source_link::SourceLinkStatus;
 use super::splices::Splices;
 use super::view::ClientView;
 
@@ -28,7 +28,7 @@ pub trait Clients {
     fn client(&mut self, id: u64) -> Option<&mut Client>;
 
     /// Shows every connection that was not ended.
-    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>));
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>));
 
     /// Adds what was counted of connections and their traffic.
     fn count(&self, counters: &mut Counters);
@@ -37,24 +37,24 @@ pub trait Clients {
     fn kill(&mut self, id: u64);
 
     /// What clients waited for who are leaving, or are gone.
-    fn take_left(&mut self) -> Vec<Wait>;
+    fn take_cancelled_waits(&mut self) -> Vec<Wait>;
 
     /// The connection with this id, to which a message of so many bytes is about to be pushed. `None`
     /// where it takes no more of them; one that has too much unread is closed.
-    fn listener(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
+    fn push_target(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
         self.client(id)
     }
 
-    /// Connections that have ended since the last call, of those that are [followed](Client::is_followed).
-    fn take_gone(&mut self) -> Vec<u64> {
+    /// Connections that have ended since the last call, of those that are [followed](Client::needs_cleanup).
+    fn take_closed(&mut self) -> Vec<u64> {
         Vec::new()
     }
 
     /// Every connection that begins is this user from now on; `None` while the node knows no users.
-    fn take_default_user(&mut self, _user: Option<&User>) {}
+    fn set_default_user(&mut self, _user: Option<&User>) {}
 
     /// How it goes with the server that this node follows, and with its backups, where this core's front knows.
-    fn threads(&self) -> (Option<FollowReport>, Option<BackupInfo>) {
+    fn background_status(&self) -> (Option<SourceLinkStatus>, Option<BackupInfo>) {
         (None, None)
     }
 
@@ -74,7 +74,7 @@ pub struct Client {
     /// Number of its core's batch that its last write went with; 0: it wrote nothing.
     pub written: u64,
     /// It waits for replicas (`WAIT`), perhaps for ever: a close need not wait for that.
-    pub is_pausing: bool,
+    pub awaits_replicas: bool,
     /// Its next request waits for the end of a `CLIENT PAUSE`.
     pub is_postponed: bool,
     /// Where in the log the last write is that ended a wait of its.
@@ -85,13 +85,13 @@ pub struct Client {
     /// `REPLICAOF` has ended its blocking command. As in Redis, its connection closes after that reply.
     pub is_demoted: bool,
     /// Its core keeps something for it, and is to be told of its end.
-    pub is_followed: bool,
+    pub needs_cleanup: bool,
     /// What comes for it instead of further replies; it closes behind that.
-    pub feed: Option<psync::Pipe>,
+    pub snapshot: Option<psync::Pipe>,
     /// It follows this node, and is sent every change.
     pub replica: Option<psync::Replica>,
     /// The subscriber counts for its next request, a script.
-    pub census: Option<Box<PendingCensus>>,
+    pub subscriber_counts: Option<Box<PendingCounts>>,
     /// When it first asked a node that had just started for a subscription, on the steady clock.
     pub first_subscribe_ms: Option<u64>,
     /// Messages that came while a transaction was carried out, as they are to be sent.
@@ -99,7 +99,7 @@ pub struct Client {
     /// Empty between calls: a reply that is not next is encoded here.
     scratch: Vec<u8>,
     /// Replies that are awaited, oldest first.
-    outstanding: VecDeque<Outstanding>,
+    outstanding: VecDeque<ReplySlot>,
     /// Number of the oldest of them.
     oldest: u32,
     /// Writes in flight, and reads that travel behind them.
@@ -117,7 +117,7 @@ pub struct Client {
 }
 
 /// Subscriber counts that were asked for.
-pub struct PendingCensus {
+pub struct PendingCounts {
     /// Of the question.
     pub number: u64,
     /// As the log has them, once all have answered.
@@ -127,18 +127,18 @@ pub struct PendingCensus {
 /// The longest reply that waits in its place.
 const SHORT_BYTES: usize = 46;
 
-enum Outstanding {
+enum ReplySlot {
     Awaited,
     /// Awaited, and not to be sent (`CLIENT REPLY`).
     Muted,
     /// Awaited, and once it came, not to be sent before it is released.
     Guarded(Option<Box<[u8]>>),
     /// Awaited, for the transaction that is being carried out and not to be sent.
-    Kept,
+    ForExec,
     /// Awaited, to be answered with this whatever comes.
-    Doomed(Box<[u8]>),
+    Failed(Box<[u8]>),
     /// Came before an older one.
-    Came(Box<[u8]>),
+    Ready(Box<[u8]>),
     /// The same without an allocation: so many of these bytes.
     Short(u8, [u8; SHORT_BYTES]),
     /// The same, a bulk string by reference.
@@ -161,23 +161,23 @@ impl Client {
             encode(reply, self.session.protocol, &mut self.out);
         } else {
             encode(reply, self.session.protocol, &mut self.scratch);
-            let came = self.hold_scratch();
-            self.outstanding.push_back(came);
+            let ready = self.hold_scratch();
+            self.outstanding.push_back(ready);
         }
     }
 
     /// Takes the reply in `scratch`, which has to wait for an older one.
     #[inline]
-    fn hold_scratch(&mut self) -> Outstanding {
+    fn hold_scratch(&mut self) -> ReplySlot {
         let length = self.scratch.len();
         self.held_bytes += length;
         if length > SHORT_BYTES {
-            return Outstanding::Came(std::mem::take(&mut self.scratch).into());
+            return ReplySlot::Ready(std::mem::take(&mut self.scratch).into());
         }
         let mut bytes = [0; SHORT_BYTES];
         bytes[..length].copy_from_slice(&self.scratch);
         self.scratch.clear();
-        Outstanding::Short(length as u8, bytes)
+        ReplySlot::Short(length as u8, bytes)
     }
 
     /// As [`Client::reply`], for a reply that is made for it: the usual ones without a look at how
@@ -194,9 +194,8 @@ impl Client {
                 if self.takes_splices && self.session.reply_mode == ReplyMode::On =>
             {
                 self.held_bytes += value.len();
-                self.outstanding
-                    .push_back(Outstanding::Shared(value.clone()));
-                self.send_what_came();
+                self.outstanding.push_back(ReplySlot::Shared(value.clone()));
+                self.flush_ready();
             }
             Ok(reply) => self.reply(&reply),
             Err(error) => self.refuse(error),
@@ -226,24 +225,25 @@ impl Client {
 
     /// Writes a message behind every reply that is awaited, as one of them may show what it is about. `at_once`:
     /// now as well. Of a reply that may never come, it does not wait for that.
-    pub fn push_behind(&mut self, message: &[u8], at_once: bool) {
-        let is_alone = self.is_pausing && self.outstanding.len() == 1;
+    pub fn push_after_replies(&mut self, message: &[u8], at_once: bool) {
+        let is_only_wait = self.awaits_replicas && self.outstanding.len() == 1;
         let waits_for_key = self.blocking.wait().is_some();
-        let is_free = self.is_idle() || self.session.is_executing() || is_alone || waits_for_key;
-        if is_free || at_once || self.is_pausing || self.blocking.is_under_way() {
+        let is_unordered =
+            self.is_idle() || self.session.is_executing() || is_only_wait || waits_for_key;
+        if is_unordered || at_once || self.awaits_replicas || self.blocking.is_in_flight() {
             self.push(message);
         }
-        if !is_free {
+        if !is_unordered {
             let out = std::mem::take(&mut self.out);
             self.push(message);
             let bytes = std::mem::replace(&mut self.out, out);
             self.held_bytes += bytes.len();
-            self.outstanding.push_back(Outstanding::Came(bytes.into()));
+            self.outstanding.push_back(ReplySlot::Ready(bytes.into()));
         }
     }
 
     /// Lets go what was pushed while a transaction was carried out: that is through.
-    pub fn let_pushed_go(&mut self) {
+    pub fn flush_pushed(&mut self) {
         self.out.append(&mut self.pushed);
     }
 
@@ -265,9 +265,9 @@ impl Client {
     }
 
     /// As [`Client::await_ordered`], for a command that the node sends on the connection's behalf: nobody gets the reply.
-    pub fn await_unseen(&mut self) -> u32 {
+    pub fn await_discarded(&mut self) -> u32 {
         self.ordered += 1;
-        self.outstanding.push_back(Outstanding::Muted);
+        self.outstanding.push_back(ReplySlot::Muted);
         self.oldest.wrapping_add(self.outstanding.len() as u32 - 1)
     }
 
@@ -286,17 +286,17 @@ impl Client {
 
     /// Reserves the place of a reply that comes through the log and is sent once it is released besides.
     pub fn await_guarded(&mut self) -> u32 {
-        let number = self.await_ordered();
-        if let Some(last @ Outstanding::Awaited) = self.outstanding.back_mut() {
-            *last = Outstanding::Guarded(None);
+        let seq = self.await_ordered();
+        if let Some(last @ ReplySlot::Awaited) = self.outstanding.back_mut() {
+            *last = ReplySlot::Guarded(None);
         }
-        number
+        seq
     }
 
-    /// Lets the reply go that has place `number`, or an error in its stead. One that is not guarded stays.
-    pub fn release(&mut self, number: u32, error: Option<&Error>) {
-        let place = number.wrapping_sub(self.oldest) as usize;
-        let Some(Outstanding::Guarded(came)) = self.outstanding.get_mut(place) else {
+    /// Lets the reply go that has place `seq`, or an error in its stead. One that is not guarded stays.
+    pub fn release(&mut self, seq: u32, error: Option<&Error>) {
+        let index = seq.wrapping_sub(self.oldest) as usize;
+        let Some(ReplySlot::Guarded(ready)) = self.outstanding.get_mut(index) else {
             return;
         };
         let error: Option<Box<[u8]>> = error.map(|error| {
@@ -304,34 +304,32 @@ impl Client {
             encode_error(error, &mut bytes);
             bytes.into()
         });
-        let is_kept = self.session.awaits_keys();
-        self.outstanding[place] = match (came.take(), error) {
-            (reply, error) if is_kept && reply.is_some() => {
+        let is_for_exec = self.session.awaits_keys();
+        self.outstanding[index] = match (ready.take(), error) {
+            (reply, error) if is_for_exec && reply.is_some() => {
                 let reply = reply.unwrap_or_default();
                 self.held_bytes -= reply.len();
-                self.session.keys_answered(error.unwrap_or(reply).into());
-                Outstanding::Came(Box::default())
+                self.session.set_keys_reply(error.unwrap_or(reply).into());
+                ReplySlot::Ready(Box::default())
             }
-            (None, None) if is_kept => Outstanding::Kept,
-            (Some(reply), None) => Outstanding::Came(reply),
+            (None, None) if is_for_exec => ReplySlot::ForExec,
+            (Some(reply), None) => ReplySlot::Ready(reply),
             (Some(reply), Some(error)) => {
                 self.held_bytes = self.held_bytes - reply.len() + error.len();
-                Outstanding::Came(error)
+                ReplySlot::Ready(error)
             }
-            (None, None) => Outstanding::Awaited,
-            (None, Some(error)) => Outstanding::Doomed(error),
+            (None, None) => ReplySlot::Awaited,
+            (None, Some(error)) => ReplySlot::Failed(error),
         };
-        self.send_what_came();
+        self.flush_ready();
     }
 
-    /// Has the reply that was awaited last kept for the transaction, which is [`Progress::Keys`].
+    /// Has the reply that was awaited last kept for the transaction, which is [`Progress::KeysInFlight`].
     ///
-    /// [`Progress::Keys`]: crate::session::Progress::Keys
+    /// [`Progress::KeysInFlight`]: crate::session::Progress::Keys
     pub fn keep_last(&mut self) {
-        if let Some(last @ (Outstanding::Awaited | Outstanding::Muted)) =
-            self.outstanding.back_mut()
-        {
-            *last = Outstanding::Kept;
+        if let Some(last @ (ReplySlot::Awaited | ReplySlot::Muted)) = self.outstanding.back_mut() {
+            *last = ReplySlot::ForExec;
         }
     }
 
@@ -343,18 +341,22 @@ impl Client {
 
     #[inline]
     fn reserve(&mut self) -> u32 {
-        let number = self.oldest.wrapping_add(self.outstanding.len() as u32);
+        let seq = self.oldest.wrapping_add(self.outstanding.len() as u32);
         let awaited = match self.is_muted() {
-            true => Outstanding::Muted,
-            false => Outstanding::Awaited,
+            true => ReplySlot::Muted,
+            false => ReplySlot::Awaited,
         };
         self.outstanding.push_back(awaited);
-        number
+        seq
     }
 
     /// Takes the reply to a request that went out in a batch, or to another core. Answers its length.
     #[inline]
-    pub fn answer_caller(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) -> usize {
+    pub fn complete_caller(
+        &mut self,
+        caller: &Caller,
+        write: &mut dyn FnMut(&mut Vec<u8>),
+    ) -> usize {
         let mut bytes = 0;
         self.complete(caller.seq, caller.ordered, &mut |out| {
             let before = out.len();
@@ -362,112 +364,112 @@ impl Client {
             bytes = out.len() - before;
         });
         if caller.read {
-            self.reads.answered(bytes);
+            self.reads.on_reply(bytes);
         }
         bytes
     }
 
-    /// As [`Client::answer_caller`], for a bulk string that may be sent by reference.
-    pub fn answer_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
-        let place = caller.seq.wrapping_sub(self.oldest) as usize;
-        let is_plain = self.takes_splices && caller.read && !self.blocking.is_under_way();
-        let Some(awaited @ Outstanding::Awaited) =
-            self.outstanding.get_mut(place).filter(|_| is_plain)
+    /// As [`Client::complete_caller`], for a bulk string that may be sent by reference.
+    pub fn complete_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
+        let index = caller.seq.wrapping_sub(self.oldest) as usize;
+        let is_plain = self.takes_splices && caller.read && !self.blocking.is_in_flight();
+        let Some(awaited @ ReplySlot::Awaited) =
+            self.outstanding.get_mut(index).filter(|_| is_plain)
         else {
-            return self.answer_caller(caller, &mut |out| encode_bulk(value, out));
+            return self.complete_caller(caller, &mut |out| encode_bulk(value, out));
         };
-        *awaited = Outstanding::Shared(value.clone());
+        *awaited = ReplySlot::Shared(value.clone());
         self.held_bytes += value.len();
-        self.count_answered(caller.ordered);
-        self.reads.answered(value.len());
-        self.send_what_came();
+        self.count_completed(caller.ordered);
+        self.reads.on_reply(value.len());
+        self.flush_ready();
         value.len()
     }
 
     #[inline]
-    fn count_answered(&mut self, ordered: bool) {
+    fn count_completed(&mut self, ordered: bool) {
         if ordered {
             self.ordered -= 1;
         } else {
             self.remote -= 1;
-            self.is_pausing &= self.remote > 0;
+            self.awaits_replicas &= self.remote > 0;
         }
     }
 
-    /// Takes the reply that place `number` was reserved for; `write` appends it.
+    /// Takes the reply that place `seq` was reserved for; `write` appends it.
     #[inline]
-    pub fn complete(&mut self, number: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        self.count_answered(ordered);
-        match self.blocking.is_under_way() {
-            true => self.fill_place_while_blocked(number, write),
-            false => self.fill_place(number, write),
+    pub fn complete(&mut self, seq: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        self.count_completed(ordered);
+        match self.blocking.is_in_flight() {
+            true => self.fill_slot_while_blocked(seq, write),
+            false => self.fill_slot(seq, write),
         }
     }
 
     #[cold]
-    fn fill_place_while_blocked(&mut self, number: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        self.blocking.answered(number);
+    fn fill_slot_while_blocked(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        self.blocking.on_reply(seq);
         let mut is_demoted = false;
-        self.fill_place(number, &mut |out| {
+        self.fill_slot(seq, &mut |out| {
             let before = out.len();
             write(out);
             // The shard may be on another core, and then only the bytes of its reply come here.
             let error = out[before..].strip_prefix(b"-");
             is_demoted = error.is_some_and(|error| error.starts_with(DEMOTED.0.as_bytes()));
         });
-        self.is_demoted |= is_demoted && !self.blocking.is_under_way();
+        self.is_demoted |= is_demoted && !self.blocking.is_in_flight();
     }
 
     #[inline]
-    fn fill_place(&mut self, number: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        let place = number.wrapping_sub(self.oldest) as usize;
-        if place > 0 {
+    fn fill_slot(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        let index = seq.wrapping_sub(self.oldest) as usize;
+        if index > 0 {
             let mut bytes = Vec::new();
-            if let Some(Outstanding::Guarded(came)) = self.outstanding.get_mut(place) {
+            if let Some(ReplySlot::Guarded(ready)) = self.outstanding.get_mut(index) {
                 write(&mut bytes);
                 self.held_bytes += bytes.len();
-                *came = Some(bytes.into());
-            } else if let Some(awaited) = self.outstanding.get_mut(place) {
-                let awaited = std::mem::replace(awaited, Outstanding::Muted);
-                self.versions -= matches!(awaited, Outstanding::Version { .. }) as u32;
-                take_reply(&mut self.session, awaited, write, &mut self.scratch);
-                self.outstanding[place] = self.hold_scratch();
+                *ready = Some(bytes.into());
+            } else if let Some(awaited) = self.outstanding.get_mut(index) {
+                let awaited = std::mem::replace(awaited, ReplySlot::Muted);
+                self.versions -= matches!(awaited, ReplySlot::Version { .. }) as u32;
+                resolve_slot(&mut self.session, awaited, write, &mut self.scratch);
+                self.outstanding[index] = self.hold_scratch();
             }
             return;
         }
         match self.outstanding.pop_front() {
-            Some(Outstanding::Awaited) => write(&mut self.out),
-            Some(Outstanding::Guarded(_)) => {
+            Some(ReplySlot::Awaited) => write(&mut self.out),
+            Some(ReplySlot::Guarded(_)) => {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
                 self.held_bytes += bytes.len();
-                let came = Outstanding::Guarded(Some(bytes.into()));
-                return self.outstanding.push_front(came);
+                let ready = ReplySlot::Guarded(Some(bytes.into()));
+                return self.outstanding.push_front(ready);
             }
             Some(rare) => {
-                self.versions -= matches!(rare, Outstanding::Version { .. }) as u32;
-                take_reply(&mut self.session, rare, write, &mut self.out);
+                self.versions -= matches!(rare, ReplySlot::Version { .. }) as u32;
+                resolve_slot(&mut self.session, rare, write, &mut self.out);
             }
             None => {}
         }
         self.oldest = self.oldest.wrapping_add(1);
-        self.send_what_came();
+        self.flush_ready();
     }
 
     /// Sends the replies at the front that came.
     #[inline]
-    fn send_what_came(&mut self) {
+    fn flush_ready(&mut self) {
         loop {
             self.held_bytes -= match self.outstanding.front_mut() {
-                Some(Outstanding::Came(bytes)) => {
+                Some(ReplySlot::Ready(bytes)) => {
                     self.out.extend_from_slice(bytes);
                     bytes.len()
                 }
-                Some(Outstanding::Short(length, bytes)) => {
+                Some(ReplySlot::Short(length, bytes)) => {
                     self.out.extend_from_slice(&bytes[..usize::from(*length)]);
                     usize::from(*length)
                 }
-                Some(Outstanding::Shared(value)) => {
+                Some(ReplySlot::Shared(value)) => {
                     let length = value.len();
                     self.splices.push(std::mem::take(value), &mut self.out);
                     length
@@ -480,7 +482,7 @@ impl Client {
     }
 
     /// Answers `SYNC` or `PSYNC` at place `seq`. A snapshot, a command stream or both follow instead of replies.
-    pub fn begin_sync(&mut self, seq: u32, started: psync::Started) {
+    pub fn start_sync(&mut self, seq: u32, started: psync::Started) {
         let head = started.head();
         self.complete(seq, false, &mut |out| {
             out.extend_from_slice(head.as_bytes())
@@ -489,7 +491,7 @@ impl Client {
             self.session.role = Role::Replica;
             self.session.reply_mode = ReplyMode::Off;
         }
-        (self.feed, self.replica) = (started.snapshot, started.replica);
+        (self.snapshot, self.replica) = (started.snapshot, started.replica);
     }
 
     /// Reserves the place of a key's version, to be watched; the `last` one of a WATCH is answered.
@@ -498,15 +500,15 @@ impl Client {
         self.ordered += 1;
         self.is_batched = true;
         self.versions += 1;
-        let number = self.oldest.wrapping_add(self.outstanding.len() as u32);
+        let seq = self.oldest.wrapping_add(self.outstanding.len() as u32);
         self.outstanding
-            .push_back(Outstanding::Version { watched, last });
-        number
+            .push_back(ReplySlot::Version { watched, last });
+        seq
     }
 
     /// Whether subscriber counts were asked for its next request.
-    pub fn has_census(&self) -> bool {
-        self.census.is_some()
+    pub fn has_subscriber_counts(&self) -> bool {
+        self.subscriber_counts.is_some()
     }
 
     /// Whether a WATCH has not come to its end.
@@ -534,7 +536,7 @@ impl Client {
 
     /// Whether it waits for something that may take long: a key, other nodes, or the end of a pause.
     pub fn is_blocked(&self) -> bool {
-        self.is_pausing || self.is_postponed || self.blocking.wait().is_some()
+        self.awaits_replicas || self.is_postponed || self.blocking.wait().is_some()
     }
 
     /// The request that was taken last, of this hash, may wait for a key.
@@ -542,24 +544,24 @@ impl Client {
         // Unless it was refused at once.
         if !matches!(
             self.outstanding.back(),
-            None | Some(Outstanding::Came(_) | Outstanding::Short(..) | Outstanding::Shared(_))
+            None | Some(ReplySlot::Ready(_) | ReplySlot::Short(..) | ReplySlot::Shared(_))
         ) {
             let last = self.outstanding.len() as u32 - 1;
-            self.blocking.begin(self.oldest.wrapping_add(last), hash);
+            self.blocking.start(self.oldest.wrapping_add(last), hash);
         }
     }
 
     /// That command waits from now on.
-    pub fn waits(&mut self, wait: Wait) {
-        let Some(number) = self.blocking.waits(wait) else {
+    pub fn set_blocked(&mut self, wait: Wait) {
+        let Some(seq) = self.blocking.set_blocked(wait) else {
             return;
         };
-        let place = number.wrapping_sub(self.oldest) as usize;
+        let index = seq.wrapping_sub(self.oldest) as usize;
         // Whether every voter has what it is answered with in the end is the shard's to know.
-        if let Some(place @ (Outstanding::Guarded(None) | Outstanding::Doomed(_))) =
-            self.outstanding.get_mut(place)
+        if let Some(index @ (ReplySlot::Guarded(None) | ReplySlot::Failed(_))) =
+            self.outstanding.get_mut(index)
         {
-            *place = Outstanding::Awaited;
+            *index = ReplySlot::Awaited;
         }
     }
 
@@ -582,8 +584,8 @@ impl Client {
     /// Whether no more requests may be taken until replies come.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.blocking.is_under_way()
-            || self.feed.is_some()
+        self.blocking.is_in_flight()
+            || self.snapshot.is_some()
             || self.outstanding.len() >= REPLIES_OUTSTANDING_MAX
             || self.held_bytes > OUTPUT_BYTES_PAUSE
     }
@@ -591,10 +593,10 @@ impl Client {
     /// Bytes that replies and a transaction take.
     #[inline]
     pub fn bytes(&self) -> usize {
-        let outstanding = self.outstanding.capacity() * size_of::<Outstanding>();
+        let outstanding = self.outstanding.capacity() * size_of::<ReplySlot>();
         let queued = self.session.transaction.as_ref().map_or(0, |one| one.bytes);
-        let followed = self.session.listening.bytes + self.session.tracking.bytes;
-        let session = queued + self.session.watched_bytes + followed;
+        let subscriptions = self.session.subscriptions.bytes + self.session.tracking.bytes;
+        let session = queued + self.session.watched_bytes + subscriptions;
         self.out.capacity()
             + self.splices.bytes()
             + self.held_bytes
@@ -604,7 +606,7 @@ impl Client {
     }
 
     /// Whether so many replies more may be awaited.
-    pub fn has_room_for(&self, replies: usize) -> bool {
+    pub fn has_capacity_for(&self, replies: usize) -> bool {
         self.outstanding.len() + replies <= REPLIES_OUTSTANDING_MAX
     }
 
@@ -622,27 +624,27 @@ impl Client {
 }
 
 /// Turns what came into what is sent.
-fn take_reply(
+fn resolve_slot(
     session: &mut Session,
-    awaited: Outstanding,
+    awaited: ReplySlot,
     write: &mut dyn FnMut(&mut Vec<u8>),
     out: &mut Vec<u8>,
 ) {
     match awaited {
-        Outstanding::Awaited => write(out),
-        Outstanding::Kept => {
+        ReplySlot::Awaited => write(out),
+        ReplySlot::ForExec => {
             let mut reply = Vec::new();
             write(&mut reply);
-            session.keys_answered(reply);
+            session.set_keys_reply(reply);
         }
-        Outstanding::Doomed(error) if session.awaits_keys() => session.keys_answered(error.into()),
-        Outstanding::Doomed(error) => out.extend_from_slice(&error),
-        Outstanding::Muted
-        | Outstanding::Came(_)
-        | Outstanding::Short(..)
-        | Outstanding::Shared(_)
-        | Outstanding::Guarded(_) => {}
-        Outstanding::Version { mut watched, last } => {
+        ReplySlot::Failed(error) if session.awaits_keys() => session.set_keys_reply(error.into()),
+        ReplySlot::Failed(error) => out.extend_from_slice(&error),
+        ReplySlot::Muted
+        | ReplySlot::Ready(_)
+        | ReplySlot::Short(..)
+        | ReplySlot::Shared(_)
+        | ReplySlot::Guarded(_) => {}
+        ReplySlot::Version { mut watched, last } => {
             let mut version = Vec::new();
             write(&mut version);
             let text = version

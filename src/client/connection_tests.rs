@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn replies_leave_in_order() {
+fn replies_are_sent_in_request_order() {
     let mut client = Client::default();
     let first = client.await_ordered();
     let second = client.await_remote();
@@ -26,10 +26,10 @@ fn replies_leave_in_order() {
 fn a_message_waits_for_older_replies_unless_they_may_never_come() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let mut client = Client::default();
-    client.push_behind(b"+a\r\n", false);
+    client.push_after_replies(b"+a\r\n", false);
     let read = client.await_remote();
-    client.push_behind(b"+b\r\n", false);
-    client.push_behind(b"+c\r\n", true);
+    client.push_after_replies(b"+b\r\n", false);
+    client.push_after_replies(b"+c\r\n", true);
     client.reply(&Reply::Int(2));
     assert_eq!(client.out, b"+a\r\n+c\r\n");
     client.complete(read, false, &mut int(1));
@@ -37,13 +37,13 @@ fn a_message_waits_for_older_replies_unless_they_may_never_come() {
     assert!(client.is_idle() && client.held_bytes() == 0);
     client.out.clear();
     client.await_remote();
-    client.is_pausing = true;
-    client.push_behind(b"+d\r\n", false);
+    client.awaits_replicas = true;
+    client.push_after_replies(b"+d\r\n", false);
     assert_eq!((&client.out[..], client.held_bytes()), (&b"+d\r\n"[..], 0));
 }
 
 #[test]
-fn a_muted_watch_is_not_answered() {
+fn a_muted_watch_gets_no_reply() {
     let watched = |key: &[u8]| Watched {
         db: 0,
         version: 0,
@@ -54,9 +54,9 @@ fn a_muted_watch_is_not_answered() {
     client.session.reply_mode = ReplyMode::SkipNext;
     let first = client.await_version(watched(b"one"), false);
     let second = client.await_version(watched(b"two"), true);
-    let loud = client.await_version(watched(b"three"), true);
-    for place in [second, loud, first] {
-        client.complete(place, true, &mut int(7));
+    let unmuted = client.await_version(watched(b"three"), true);
+    for seq in [second, unmuted, first] {
+        client.complete(seq, true, &mut int(7));
     }
     assert_eq!(client.out, b"+OK\r\n");
     assert_eq!(client.session.watched.len(), 3);
@@ -64,23 +64,23 @@ fn a_muted_watch_is_not_answered() {
 }
 
 #[test]
-fn a_guarded_reply_leaves_once_it_came_and_is_released() {
+fn a_guarded_reply_is_sent_after_arrival_and_release() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let error = Error::fixed("ERR no");
     // Whether it comes first, whether it is the oldest, and the error in its stead.
     for case in 0..8 {
-        let (first, behind, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
+        let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();
-        let before = behind.then(|| client.await_ordered());
+        let before = has_older.then(|| client.await_ordered());
         let guarded = client.await_guarded();
         client.reply(&Reply::Int(9));
-        let why = failed.then_some(&error);
+        let failure = failed.then_some(&error);
         if first {
             client.complete(guarded, true, &mut int(1));
             assert!(client.out.is_empty());
-            client.release(guarded, why);
+            client.release(guarded, failure);
         } else {
-            client.release(guarded, why);
+            client.release(guarded, failure);
             assert!(client.out.is_empty());
             client.complete(guarded, true, &mut int(1));
         }

@@ -11,7 +11,7 @@ pub struct Forwarding {
 }
 
 impl Forwarding {
-    pub fn note_written(&mut self, group: u16, index: u64) {
+    pub fn record_write(&mut self, group: u16, index: u64) {
         match self.written.iter_mut().find(|(known, _)| *known == group) {
             Some((_, last)) => *last = index.max(*last),
             None => self.written.push((group, index)),

@@ -17,8 +17,8 @@ mod splices;
 mod view;
 
 pub use blocking::Wait;
-pub use connection::{Client, Clients, PendingCensus};
-pub use request::{Commands, Flow, NOBODY, Request, answer, write_command};
-pub use source_link::{FollowReport, replica_fields, replica_role, source_fields};
+pub use connection::{Client, Clients, PendingCounts};
+pub use request::{Commands, Flow, INTERNAL_CLIENT, Request, reply_now, write_command};
+pub use source_link::{SourceLinkStatus, replica_fields, replica_role, source_fields};
 pub use splices::Splices;
 pub use view::ClientView;

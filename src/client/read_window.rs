@@ -1,20 +1,20 @@
 //! The window of a connection's reads in flight. It shrinks when replies are large, since all of them may arrive
 //! in one iteration.
 
-use crate::limits::{OUTPUT_BYTES_PAUSE, READS_FIRST, REPLIES_OUTSTANDING_MAX};
+use crate::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
 
 /// A connection's reads that run on other cores, or travel with a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
-    under_way: usize,
+    in_flight: usize,
     max: usize,
 }
 
 impl Default for Window {
     fn default() -> Self {
         Window {
-            under_way: 0,
-            max: READS_FIRST,
+            in_flight: 0,
+            max: READ_WINDOW_INITIAL,
         }
     }
 }
@@ -22,20 +22,20 @@ impl Default for Window {
 impl Window {
     /// Whether one more may begin.
     #[inline]
-    pub fn has_room(&self) -> bool {
-        self.under_way < self.max
+    pub fn has_capacity(&self) -> bool {
+        self.in_flight < self.max
     }
 
     #[inline]
-    pub fn begin(&mut self) {
-        self.under_way += 1;
+    pub fn start(&mut self) {
+        self.in_flight += 1;
     }
 
     /// One was answered, with so many bytes: twice as many may be under way where they would take
     /// no more than a connection's replies may, else as many as do.
     #[inline]
-    pub fn answered(&mut self, bytes: usize) {
-        self.under_way = self.under_way.saturating_sub(1);
+    pub fn on_reply(&mut self, bytes: usize) {
+        self.in_flight = self.in_flight.saturating_sub(1);
         if bytes.saturating_mul(2 * self.max) <= OUTPUT_BYTES_PAUSE {
             self.max = (2 * self.max).min(REPLIES_OUTSTANDING_MAX);
         } else if bytes * self.max > OUTPUT_BYTES_PAUSE {
@@ -50,29 +50,29 @@ mod tests {
 
     /// Reads that begin at once.
     fn burst(window: &mut Window) -> usize {
-        let mut begun = 0;
-        while window.has_room() {
-            window.begin();
-            begun += 1;
+        let mut started = 0;
+        while window.has_capacity() {
+            window.start();
+            started += 1;
         }
-        begun
+        started
     }
 
     #[test]
-    fn large_replies_come_one_by_one_and_small_ones_by_thousands() {
+    fn window_shrinks_for_large_replies_and_grows_for_small_ones() {
         let mut window = Window::default();
         let first = burst(&mut window);
-        assert_eq!(first, READS_FIRST);
-        (0..first).for_each(|_| window.answered(10 * OUTPUT_BYTES_PAUSE));
+        assert_eq!(first, READ_WINDOW_INITIAL);
+        (0..first).for_each(|_| window.on_reply(10 * OUTPUT_BYTES_PAUSE));
         assert_eq!(burst(&mut window), 1);
         for _ in 0..20 {
-            window.answered(100);
-            window.begin();
+            window.on_reply(100);
+            window.start();
         }
-        window.answered(100);
+        window.on_reply(100);
         let many = burst(&mut window);
         assert!((10_000..=REPLIES_OUTSTANDING_MAX).contains(&many), "{many}");
-        window.answered(1 << 20);
-        assert!(!window.has_room());
+        window.on_reply(1 << 20);
+        assert!(!window.has_capacity());
     }
 }

@@ -8,7 +8,7 @@ use crate::shard::Caller;
 
 use super::Client;
 
-pub use crate::shard::NOBODY;
+pub use crate::shard::INTERNAL_CLIENT;
 
 /// A request with its command. `id` is its client's id in [`Clients`](super::Clients).
 #[derive(Clone, Copy)]
@@ -44,7 +44,7 @@ impl Client {
         Caller {
             client: id,
             seq,
-            core: Caller::core(core, self.session.tracking.remembers()),
+            core: Caller::core(core, self.session.tracking.tracks_reads()),
             read: true,
             ordered: false,
             protocol: self.session.protocol,
@@ -53,7 +53,7 @@ impl Client {
 }
 
 /// Replies at once.
-pub fn answer(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
+pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
     client.reply(&reply.unwrap_or_else(Reply::Error));
     Flow::Continue
 }
@@ -68,25 +68,25 @@ pub fn write_command(
     (command, slot, db): (u16, u16, u8),
     args: Args<'_>,
 ) {
-    let begin = out.len();
+    let start = out.len();
     custom::write(out, command, slot, db, args);
-    if !client.session.login.is_free() {
-        bind(client, command, begin, out);
+    if !client.session.login.is_unrestricted() {
+        add_user_trailer(client, command, start, out);
     }
-    mutation::note_spelling(out, begin, args.get(0), catalog.version());
+    mutation::record_name_case(out, start, args.get(0), catalog.version());
     if let Some(counts) = client
-        .census
+        .subscriber_counts
         .as_ref()
-        .and_then(|census| census.counts.as_ref())
+        .and_then(|pending| pending.counts.as_ref())
     {
-        mutation::add_trailer(out, begin, Trailer::Census, counts);
+        mutation::add_trailer(out, start, Trailer::SubscriberCounts, counts);
     }
 }
 
 #[cold]
-fn bind(client: &Client, command: u16, begin: usize, out: &mut Vec<u8>) {
-    let calls_others = by_id(command).is_some_and(|spec| spec.group == Group::Scripting);
-    if let Some(user) = client.session.login.user().filter(|_| calls_others) {
-        mutation::add_trailer(out, begin, Trailer::User, user.name());
+fn add_user_trailer(client: &Client, command: u16, start: usize, out: &mut Vec<u8>) {
+    let is_script = by_id(command).is_some_and(|spec| spec.group == Group::Scripting);
+    if let Some(user) = client.session.login.user().filter(|_| is_script) {
+        mutation::add_trailer(out, start, Trailer::User, user.name());
     }
 }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partial_send_goes_on_at_any_byte() {
+    fn a_partial_send_resumes_at_any_byte() {
         let (mut splices, mut out) = (Splices::default(), b"+OK\r\n".to_vec());
         splices.push("first".into(), &mut out);
         splices.push("second".into(), &mut out);

@@ -58,9 +58,9 @@ impl ClientView<'_> {
             age_s(session.last_active_ms),
             self.flags(),
             session.db,
-            session.listening.channels,
-            session.listening.patterns,
-            session.listening.shard_channels,
+            session.subscriptions.channels,
+            session.subscriptions.patterns,
+            session.subscriptions.shard_channels,
             session.watched.len(),
             self.input_bytes,
             session.transaction.as_ref().map_or(0, |one| one.bytes),
@@ -88,13 +88,13 @@ impl ClientView<'_> {
         let tracking = &self.session.tracking;
         let letters = [
             (self.session.role == Role::Monitor, 'O'),
-            (self.session.role == Role::Listener, 'P'),
+            (self.session.role == Role::Subscriber, 'P'),
             (self.session.role == Role::Replica, 'S'),
             (self.session.transaction.is_some(), 'x'),
             (self.is_blocked, 'b'),
             (tracking.is_on(), 't'),
             (tracking.is_broken, 'R'),
-            (tracking.mode() == TrackingMode::Prefixes, 'B'),
+            (tracking.mode() == TrackingMode::Broadcast, 'B'),
             (self.session.is_local, 'U'),
         ];
         let flags: String = letters

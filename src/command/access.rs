@@ -24,13 +24,13 @@ const fn access(mode: &'static str, effects: &'static [&'static str]) -> Access 
 /// Reads the value.
 const READ: Access = access("RO", &["access"]);
 /// Looks at the key without returning anything of its value.
-const LOOK: Access = access("RO", &[]);
+const INSPECT: Access = access("RO", &[]);
 /// Returns something of the old value and changes it.
 const MODIFY: Access = access("RW", &["access", "update"]);
 /// Changes the value, whatever it was, into another.
 const UPDATE: Access = access("RW", &["update"]);
 /// Returns something of the value, and may keep it in another form.
-const REFORM: Access = access("RW", &["access"]);
+const REENCODE: Access = access("RW", &["access"]);
 /// Returns something of the old value and adds to it.
 const GROW: Access = access("RW", &["access", "insert"]);
 /// Adds to the value.
@@ -38,7 +38,7 @@ const INSERT: Access = access("RW", &["insert"]);
 /// Takes from the value.
 const DELETE: Access = access("RW", &["delete"]);
 /// Takes from the value, and changes what stays.
-const SHORTEN: Access = access("RW", &["update", "delete"]);
+const UPDATE_DELETE: Access = access("RW", &["update", "delete"]);
 /// Takes from the value and returns what it took.
 const POP: Access = access("RW", &["access", "delete"]);
 /// Writes over the value.
@@ -55,7 +55,7 @@ const VARIABLE: Access = access("RW", &["access", "update", "variable_flags"]);
 const VARIABLE_DELETE: Access = access("RW", &["delete", "variable_flags"]);
 
 /// Names, what is done to the first key, and to those behind it where that differs.
-const LIST: &[(&[&str], Access, Option<Access>)] = &[
+const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
     (
         &[
             "exists",
@@ -78,7 +78,7 @@ const LIST: &[(&[&str], Access, Option<Access>)] = &[
             "xlen",
             "zcard",
         ],
-        LOOK,
+        INSPECT,
         None,
     ),
     (
@@ -198,9 +198,9 @@ const LIST: &[(&[&str], Access, Option<Access>)] = &[
         Some(READ),
     ),
     (&["sinterstore"], UPDATE, Some(READ)),
-    (&["xackdel"], SHORTEN, None),
+    (&["xackdel"], UPDATE_DELETE, None),
     (&["xreadgroup"], READ, None),
-    (&["pfcount", "pfdebug"], REFORM, None),
+    (&["pfcount", "pfdebug"], REENCODE, None),
     (&["pfmerge"], GROW, Some(READ)),
     (&["bitfield", "set"], VARIABLE, None),
     (&["delex"], VARIABLE_DELETE, None),
@@ -210,7 +210,7 @@ const LIST: &[(&[&str], Access, Option<Access>)] = &[
 impl Access {
     /// What `spec` does to its first key, and to those behind it.
     pub fn of(spec: &Spec) -> (Access, Access) {
-        let (first, rest) = LIST
+        let (first, rest) = OVERRIDES
             .iter()
             .find(|(names, _, _)| names.contains(&spec.name))
             .map_or_else(|| (Self::by_flags(spec), None), |entry| (entry.1, entry.2));
@@ -224,7 +224,7 @@ impl Access {
             return (first, rest);
         }
         let has = |word: &str| (2..args.len()).any(|at| args.is(at, word));
-        let settled = match spec.name {
+        let resolved = match spec.name {
             "bitfield" if has("set") || has("incrby") => MODIFY,
             "bitfield" => READ,
             "delex" if args.len() > 2 => DELETE,
@@ -232,7 +232,7 @@ impl Access {
             _ if has("get") => MODIFY,
             _ => OVERWRITE,
         };
-        (settled, settled)
+        (resolved, resolved)
     }
 
     /// As [`Access::of_request`], for `COMMAND GETKEYSANDFLAGS` at a cluster version. It needs the
@@ -244,7 +244,7 @@ impl Access {
             {
                 (UPDATE, UPDATE)
             }
-            settled => settled,
+            resolved => resolved,
         }
     }
 
@@ -268,7 +268,7 @@ impl Access {
     }
 
     /// Whether it is about keys, and not about channels.
-    pub fn is_of_keys(self) -> bool {
+    pub fn is_key(self) -> bool {
         self != NO_KEY
     }
 
@@ -288,8 +288,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stands_once() {
-        let mut names: Vec<&str> = LIST
+    fn overrides_list_each_command_once() {
+        let mut names: Vec<&str> = OVERRIDES
             .iter()
             .flat_map(|(names, _, _)| *names)
             .copied()

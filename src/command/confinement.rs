@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_scripts_are_confined() {
+    fn scripts_that_use_only_declared_keys_are_confined() {
         for source in [
             "return 1",
             "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_might_reach_another_key_is_not() {
+    fn scripts_that_may_use_undeclared_keys_are_not_confined() {
         for source in [
             "return redis.call('get', 'k')",
             "return redis.call('get', ARGV[1])",

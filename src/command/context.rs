@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::acl::User;
 use crate::catalog::{Catalog, Change};
 use crate::keyspace::{
-    AHEAD, ChangeSink, Database, EntryMut, EntryRef, Keyspace, StringMut, ValueMut, WriteHandle,
+    ChangeSink, Database, EntryMut, EntryRef, Keyspace, PREFETCH_BATCH, StringMut, ValueMut,
+    WriteHandle,
 };
 use crate::resp::{Args, Error};
 use crate::slot::{shard_of, slot_of};
@@ -45,7 +46,7 @@ pub struct Context<'c> {
     /// What all nodes share besides keys, as it is at this position.
     pub catalog: &'c Catalog,
     /// The same as the command leaves it, where it changes it ([`Context::change_catalog`]).
-    pub revised: &'c mut Option<Arc<Catalog>>,
+    pub changed_catalog: &'c mut Option<Arc<Catalog>>,
     /// Whose rights bind what a script calls; `None`: nobody's do.
     pub user: Option<Arc<User>>,
     /// What the command changes is told there.
@@ -56,7 +57,7 @@ pub struct Context<'c> {
     pub now_ms: u64,
     /// Keys that expire up to then are gone: `now_ms`, but 0 for what a server has sent that the cluster follows,
     /// since that one says when a key is gone.
-    pub keys_ms: u64,
+    pub expiry_cutoff_ms: u64,
     /// The mutation's place in the log, stamped on every key it changes.
     pub version: u64,
     pub rng: &'c mut Rng,
@@ -70,28 +71,28 @@ pub struct Context<'c> {
     /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::legacy`]).
     pub is_legacy: bool,
     /// Whether this node took the command from its client: messages for other nodes leave from here alone.
-    pub publishes: bool,
+    pub is_origin: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
     /// The largest reply that the calling script may get.
     pub reply_bytes_max: Option<u64>,
-    /// The subscriber counts that were logged with the command ([`super::census`]).
-    pub census: Option<&'c [u8]>,
+    /// The subscriber counts that were logged with the command ([`super::subscriber_counts`]).
+    pub subscriber_counts: Option<&'c [u8]>,
 }
 
 /// What a command hears that would reach from an eventual database into one with a log, or back.
-pub const OTHER_KIND: Error = Error::fixed(
+pub const MIXED_DB_KINDS: Error = Error::fixed(
     "ERR one of the two databases is eventual and has no log: a command is about databases of one kind",
 );
 
 impl Context<'_> {
     /// # Errors
     /// Where a database is eventual and the selected one is not, or the other way round.
-    pub fn refuse_other_kind(&self, db: usize) -> Result<(), Error> {
+    pub fn check_same_db_kind(&self, db: usize) -> Result<(), Error> {
         let catalog = self.latest_catalog();
         match catalog.is_eventual(db) == catalog.is_eventual(self.db) {
             true => Ok(()),
-            false => Err(OTHER_KIND),
+            false => Err(MIXED_DB_KINDS),
         }
     }
 
@@ -105,7 +106,7 @@ impl Context<'_> {
     #[inline]
     pub fn prefetch(&self, args: Args<'_>, number: usize, step: usize) {
         let first = 1 + number * step;
-        if number.is_multiple_of(AHEAD) && args.len() > first + 2 * step {
+        if number.is_multiple_of(PREFETCH_BATCH) && args.len() > first + 2 * step {
             let keys = args.iter_from(first).step_by(step);
             self.keyspace.prefetch(keys.map(|key| (self.db as u8, key)));
         }
@@ -113,20 +114,21 @@ impl Context<'_> {
 
     /// The gate for changes to the selected database.
     #[inline]
-    pub fn gate(&mut self) -> WriteHandle<'_> {
-        self.gate_of(self.db)
+    pub fn write_handle(&mut self) -> WriteHandle<'_> {
+        self.write_handle_of(self.db)
     }
 
     /// The gate for changes to database `db`.
     #[inline]
-    pub fn gate_of(&mut self, db: usize) -> WriteHandle<'_> {
+    pub fn write_handle_of(&mut self, db: usize) -> WriteHandle<'_> {
         let database = self.keyspace.db_mut(db);
-        WriteHandle::new(database, self.sink, db, self.keys_ms, self.version).legacy(self.is_legacy)
+        WriteHandle::new(database, self.sink, db, self.expiry_cutoff_ms, self.version)
+            .legacy(self.is_legacy)
     }
 
     /// Whether a server has sent this that the cluster follows.
     pub fn is_from_source(&self) -> bool {
-        self.keys_ms == 0
+        self.expiry_cutoff_ms == 0
     }
 
     /// Whether the cluster version is at least `version` at this log position.
@@ -137,7 +139,7 @@ impl Context<'_> {
 
     /// The catalog with what this command, or one before it in the same transaction, has changed.
     pub fn latest_catalog(&self) -> &Catalog {
-        self.revised.as_deref().unwrap_or(self.catalog)
+        self.changed_catalog.as_deref().unwrap_or(self.catalog)
     }
 
     /// Changes the catalog, for all that runs from here on. Only a command that every shard runs may do
@@ -147,14 +149,14 @@ impl Context<'_> {
     /// Where the rows are none that this build knows. Nothing is changed then.
     pub fn change_catalog(&mut self, change: Change) -> Result<(), Error> {
         let mut next = self.latest_catalog().clone();
-        next.make(change)
-            .map_err(|why| Error::new(format!("ERR {why}")))?;
-        *self.revised = Some(Arc::new(next));
+        next.apply_change(change)
+            .map_err(|reason| Error::new(format!("ERR {reason}")))?;
+        *self.changed_catalog = Some(Arc::new(next));
         Ok(())
     }
 
     /// Randomness for this command alone, which may be drawn from while the keyspace is read.
-    pub fn draws(&mut self) -> Rng {
+    pub fn fork_rng(&mut self) -> Rng {
         match self.is_legacy {
             true => self.rng.clone(),
             false => Rng::new(self.rng.number()),
@@ -164,20 +166,20 @@ impl Context<'_> {
     /// The entry of a key that is there, for a read.
     #[inline]
     pub fn entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
-        self.keyspace.db(self.db).get(key, self.keys_ms)
+        self.keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
     }
 
     /// The entry of a key that is there, for a write that looks before it changes: `INFO` does not
     /// count it among the hits and misses.
     #[inline]
     pub fn peek_entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
-        self.keyspace.db(self.db).peek(key, self.keys_ms)
+        self.keyspace.db(self.db).peek(key, self.expiry_cutoff_ms)
     }
 
     /// The entry of a key that is there, for changing.
     #[inline]
     pub fn entry_mut(&mut self, key: &[u8]) -> Option<EntryMut<'_>> {
-        self.gate().entry(key)
+        self.write_handle().entry(key)
     }
 
     /// The structure behind `key`, `None` when the key is absent.
@@ -237,7 +239,7 @@ impl Context<'_> {
     /// # Errors
     /// `WRONGTYPE` when the key holds another kind.
     pub fn change_or_create_string(&mut self, key: &[u8]) -> Result<StringMut<'_>, Error> {
-        let changed = self.gate().change_or_create_string(key);
+        let changed = self.write_handle().change_or_create_string(key);
         changed.ok_or(Error::WRONG_TYPE)
     }
 
@@ -250,31 +252,31 @@ impl Context<'_> {
         key: &[u8],
         create: impl FnOnce() -> K,
     ) -> Result<ValueMut<'_, K>, Error> {
-        let changed = self.gate().change_or_create(key, create);
+        let changed = self.write_handle().change_or_create(key, create);
         changed.ok_or(Error::WRONG_TYPE)
     }
 
     /// Sets a key whatever was there; `expires_at_ms` 0 = never.
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
-        self.gate().set(key, value, expires_at_ms);
+        self.write_handle().set(key, value, expires_at_ms);
     }
 
     /// Sets a key to the collection that a command has found, without expiry. An empty one leaves no key.
-    pub fn store(&mut self, key: &[u8], found: Value) {
-        match found.is_empty_collection() {
+    pub fn store(&mut self, key: &[u8], result: Value) {
+        match result.is_empty_collection() {
             true => drop(self.remove(key)),
-            false => self.set(key, found, 0),
+            false => self.set(key, result, 0),
         }
     }
 
     /// Moves the expiry of a key that is there; 0 takes it away.
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64) {
-        self.gate().set_expiry(key, expires_at_ms);
+        self.write_handle().set_expiry(key, expires_at_ms);
     }
 
     /// Removes a key. Answers whether it was there (a key past its expiry was not).
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        self.gate().remove(key).is_some()
+        self.write_handle().remove(key).is_some()
     }
 
     /// Removes a collection that lost its last element.
@@ -295,12 +297,12 @@ impl Context<'_> {
             true => &*self.keyspace,
             false => &self.others[shard],
         };
-        keyspace.db(self.db).get(key, self.keys_ms)
+        keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
     }
 
     /// The entry of a key of any database on any shard, also where it is past its expiry: what a command has
     /// left there.
-    pub fn left_at(&self, db: u8, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn raw_entry(&self, db: u8, key: &[u8]) -> Option<EntryRef<'_>> {
         let shard = self.shard_of(key);
         let keyspace = match shard == self.shard {
             true => &*self.keyspace,
@@ -310,7 +312,7 @@ impl Context<'_> {
     }
 
     /// Runs `act` where a key lies that may do so on any shard, for changing or creating it.
-    pub fn at<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Context<'_>) -> R) -> R {
+    pub fn on_shard_of<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Context<'_>) -> R) -> R {
         self.on_shard(self.shard_of(key), act)
     }
 
@@ -323,15 +325,15 @@ impl Context<'_> {
         if shard == self.shard {
             return act(self);
         }
-        let own = self.shard;
-        self.change_places(shard);
+        let original = self.shard;
+        self.switch_shard(shard);
         let result = act(self);
-        self.change_places(own);
+        self.switch_shard(original);
         result
     }
 
     /// Takes another shard's keyspace for its own, which goes to its place among the others. O(1).
-    fn change_places(&mut self, shard: usize) {
+    fn switch_shard(&mut self, shard: usize) {
         std::mem::swap(self.keyspace, &mut self.others[shard]);
         self.others.swap(shard, self.shard);
         self.shard = shard;

@@ -5,7 +5,7 @@
 //! whichever node it is sent to.
 //!
 //! A script may touch keys that it does not name, unless `script-undeclared-keys` says otherwise
-//! ([`Undeclared`]). So the shards that it does not name wait at its position ([`reach`]), unless its code shows that
+//! ([`Undeclared`]). So the shards that it does not name wait at its position ([`key_scope`]), unless its code shows that
 //! it does not (`confinement.rs`). They also wait if `EVAL` brings a new script: every shard keeps it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +22,8 @@ use super::families::script::limits;
 use super::families::script::scripts::Sha;
 use super::families::scripting::EVAL_RO;
 use super::replicaof::READ_ONLY;
-use super::script_calls::{Allowed, Calls, Inner};
-use super::spec::{Flags, Keys, Outcome, Reach, Spec};
+use super::script_calls::{AllowedKeys, RunNested, ScriptCalls};
+use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
 
 const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -37,27 +37,27 @@ pub fn skip_scripts_of(index: u64) {
 }
 
 /// Whether `EVAL` or `EVAL_RO` brings a script that the catalog does not have. The latter changes nothing,
-/// so somebody else has to keep it, by [`KEEP`](super::families::scripting::KEEP).
-pub fn brings_new(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
+/// so somebody else has to keep it, by [`KEEP`](super::families::scripting::CACHE_SCRIPT).
+pub fn has_uncached_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "eval" | "eval_ro")
         && catalog.script(Sha::of(args.get(1)).as_bytes()).is_none()
 }
 
 /// Which keys a command of this family may touch besides those that it names.
-pub(super) fn reach(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> Reach {
-    if let Some(reach) = custom::reach(spec, args) {
-        return reach;
+pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeyScope {
+    if let Some(scope) = custom::key_scope(spec, args) {
+        return scope;
     }
     // `SCRIPT`, `FUNCTION`
     if matches!(spec.keys, Keys::None) {
-        return Reach::Named;
+        return KeyScope::Named;
     }
     match catalog.undeclared_keys() {
-        Undeclared::All => Reach::All,
+        Undeclared::All => KeyScope::All,
         // Every shard is to keep it.
-        _ if spec.id != EVAL_RO && brings_new(catalog, spec, args) => Reach::All,
-        Undeclared::Slot => Reach::Slot,
-        Undeclared::None => Reach::Named,
+        _ if spec.id != EVAL_RO && has_uncached_script(catalog, spec, args) => KeyScope::All,
+        Undeclared::Slot => KeyScope::Slot,
+        Undeclared::None => KeyScope::Named,
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn run(
     spec: &Spec,
     context: &mut Context<'_>,
     args: Args<'_>,
-    inner: &mut dyn Inner,
+    inner: &mut dyn RunNested,
 ) -> Outcome<'static> {
     let index = Version(context.version).index();
     if index != 0 && index == SKIPPED.load(Ordering::Relaxed) {
@@ -82,7 +82,7 @@ pub(super) fn run(
     }
     let is_function = spec.name.starts_with("fcall");
     let is_read_only = spec.flags.has(Flags::READONLY);
-    let count = keys_of(args, is_function)?;
+    let count = parse_numkeys(args, is_function)?;
     let words: Vec<&[u8]> = args.iter_from(3).collect();
     let (keys, rest) = words.split_at(count);
     let input = Input {
@@ -93,9 +93,9 @@ pub(super) fn run(
         limits: limits(context.catalog),
     };
     // What holds the script must outlive its calls, which may change the catalog.
-    let revised = context.revised.clone();
-    let catalog = revised.as_deref().unwrap_or(context.catalog);
-    let allowed = Allowed::of(catalog, context, keys);
+    let changed_catalog = context.changed_catalog.clone();
+    let catalog = changed_catalog.as_deref().unwrap_or(context.catalog);
+    let allowed = AllowedKeys::of(catalog, context, keys);
     tracing::debug!("running a script at entry {index}");
     if is_function {
         let found = catalog.function(args.get(1));
@@ -114,21 +114,22 @@ pub(super) fn run(
             return Err(MEMORY_FULL);
         }
         let no_writes = flags.no_writes;
-        let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
+        let mut calls =
+            ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
         calls.limit_data(catalog);
         let library = String::from_utf8_lossy(library);
         let reply = lua::call_function(&library, source.code, name, &input, &mut calls);
         return outcome(reply);
     }
-    let is_known = spec.name.starts_with("evalsha");
-    let sha = match is_known {
+    let is_evalsha = spec.name.starts_with("evalsha");
+    let sha = match is_evalsha {
         true => Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?,
         false => Sha::of(args.get(1)),
     };
-    let kept = catalog.script(sha.as_bytes());
-    let body = match kept {
+    let cached = catalog.script(sha.as_bytes());
+    let body = match cached {
         Some(script) => script.body,
-        None if is_known => return Err(NO_SCRIPT),
+        None if is_evalsha => return Err(NO_SCRIPT),
         None => {
             // What is no script is not kept.
             lua::check(args.get(1), input.limits.version)?;
@@ -151,7 +152,7 @@ pub(super) fn run(
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
         return Err(MEMORY_FULL);
     }
-    let mut calls = Calls::new(context, inner, args, allowed, no_writes, allows_full_memory);
+    let mut calls = ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
     calls.limit_data(catalog);
     outcome(lua::run(sha.as_str(), body, &input, &mut calls))
 }
@@ -166,7 +167,7 @@ fn may_declare_writes(context: &Context<'_>, is_read_only: bool) -> Result<(), E
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
-    let is_on_replica = context.latest_catalog().follows()
+    let is_on_replica = context.latest_catalog().has_active_source()
         && context.since(version::SECOND)
         && !context.is_from_source()
         && !context.catalog.is_eventual(context.db);
@@ -205,7 +206,7 @@ fn has_flag(body: &[u8], name: &[u8]) -> bool {
 }
 
 /// How many keys are named.
-fn keys_of(args: Args<'_>, is_function: bool) -> Result<usize, Error> {
+fn parse_numkeys(args: Args<'_>, is_function: bool) -> Result<usize, Error> {
     let count = parse_int(args.get(2)).ok_or(match is_function {
         true => Error::fixed("ERR Bad number of keys provided"),
         false => Error::NOT_INTEGER,

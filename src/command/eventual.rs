@@ -13,7 +13,7 @@ use super::table::table;
 use super::transaction::REFUSED;
 
 /// Those that work.
-const TAKEN: &[&str] = &[
+const ALLOWED: &[&str] = &[
     "dbsize",
     "decr",
     "decrby",
@@ -66,19 +66,19 @@ const TAKEN: &[&str] = &[
 
 /// An application's own command may have the name of one in the list.
 fn is_listed(spec: &Spec) -> bool {
-    spec.id < super::custom::FIRST && TAKEN.contains(&spec.name)
+    spec.id < super::custom::FIRST_ID && ALLOWED.contains(&spec.name)
 }
 
 /// By the commands' ids.
-static IS_TAKEN: LazyLock<Vec<bool>> = LazyLock::new(|| {
-    let mut taken = vec![false; usize::from(REFUSED) + 1];
-    taken[usize::from(REFUSED)] = true;
+static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
+    let mut allowed = vec![false; usize::from(REFUSED) + 1];
+    allowed[usize::from(REFUSED)] = true;
     for spec in table().iter().filter(|spec| is_listed(spec)) {
         let id = usize::from(spec.id);
-        taken.resize(taken.len().max(id + 1), false);
-        taken[id] = true;
+        allowed.resize(allowed.len().max(id + 1), false);
+        allowed[id] = true;
     }
-    taken
+    allowed
 });
 
 /// Concurrent increments are added up, which no bound survives; floats depend on the order.
@@ -90,8 +90,8 @@ const BOUNDED: Error = Error::fixed(
 /// Why a command is refused in an eventual database, where it is.
 #[inline]
 pub fn refused_by_eventual(spec: &Spec, args: Args<'_>) -> Option<Error> {
-    let is_taken = IS_TAKEN.get(usize::from(spec.id)).copied();
-    match is_taken.unwrap_or(false) && args.extent() <= EVENTUAL_REQUEST_BYTES_MAX {
+    let is_allowed = IS_ALLOWED.get(usize::from(spec.id)).copied();
+    match is_allowed.unwrap_or(false) && args.extent() <= EVENTUAL_REQUEST_BYTES_MAX {
         true if spec.name == "increx" && unbounded_increment(args) == Ok(None) => Some(BOUNDED),
         true => None,
         false => Some(refusal(spec, args)),
@@ -116,8 +116,8 @@ fn refusal(spec: &Spec, args: Args<'_>) -> Error {
 }
 
 /// Whether a command is about no key of the selected database: it goes its usual way, through the log.
-pub fn is_of_no_database(spec: &Spec) -> bool {
-    matches!(spec.keys, Keys::None) && !TAKEN.contains(&spec.name)
+pub fn is_db_independent(spec: &Spec) -> bool {
+    matches!(spec.keys, Keys::None) && !ALLOWED.contains(&spec.name)
 }
 
 /// What a command adds to a number, if it does nothing else.

@@ -116,7 +116,7 @@ pub(super) fn reported(context: &Context<'_>, at_ms: u64) -> u64 {
 /// Redis' when it is no number, negative, or ends after the latest Unix time.
 pub fn timeout_ms(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     let text = "ERR timeout is not an integer or out of range";
-    super::blocking::of_ms(parse_int(argument).ok_or(Error::fixed(text))?, now_ms)
+    super::blocking::check_timeout_ms(parse_int(argument).ok_or(Error::fixed(text))?, now_ms)
 }
 
 /// Redis' text for a time that cannot be.

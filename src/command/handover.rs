@@ -6,7 +6,7 @@ use crate::catalog::{Catalog, Change, Handover, version};
 use crate::resp::{Args, Error, Reply};
 
 use super::context::Context;
-use super::partition::{ON_CATALOG, number};
+use super::group_split::{ON_CATALOG, number};
 use super::spec::{Outcome, Spec};
 
 /// `__freeze group epoch` stands for a split entry.
@@ -36,40 +36,40 @@ const fn spec(id: u16, name: &'static str, arity: i32, handler: Handler) -> Spec
     Spec {
         version: version::THIRD,
         handler: Some(handler),
-        ..super::partition::spec(id, name, arity, ON_CATALOG)
+        ..super::group_split::spec(id, name, arity, ON_CATALOG)
     }
 }
 
 pub(super) const SPECS: &[Spec] = &[
     spec(FREEZE, "__freeze", 3, |context, args| {
-        step(context, args, Catalog::freezing)
+        step(context, args, Catalog::freeze_change)
     }),
     spec(AWAIT, "__await", 3, |context, args| {
-        step(context, args, Catalog::awaiting)
+        step(context, args, Catalog::fork_change)
     }),
     spec(GIVE, "__give", -3, |context, args| {
         step(context, args, |catalog, one| {
-            catalog.giving(one, args.iter_from(3))
+            catalog.give_change(one, args.iter_from(3))
         })
     }),
     spec(ABORT, "__abort", 3, |context, args| {
-        step(context, args, Catalog::aborting)
+        step(context, args, Catalog::abort_change)
     }),
     spec(OWN, "__own", 2, |context, args| {
         let group = number(args)?;
-        apply(context, |catalog| catalog.owning(group))
+        apply(context, |catalog| catalog.own_change(group))
     }),
     spec(CEDE, "__cede", 3, |context, args| {
-        step(context, args, Catalog::ceding)
+        step(context, args, Catalog::cede_change)
     }),
     spec(BECOME, "__become", 2, |context, args| {
         let id = number(args)?;
-        apply(context, |catalog| catalog.becoming(id))
+        apply(context, |catalog| catalog.become_group_change(id))
     }),
     spec(ADOPT, "__adopt", 2, |context, args| {
-        let copy =
-            Change::from_bytes(args.get(1)).map_err(|why| Error::new(format!("ERR {why}")))?;
-        apply(context, |catalog| catalog.adopting(copy))
+        let copy = Change::from_bytes(args.get(1))
+            .map_err(|reason| Error::new(format!("ERR {reason}")))?;
+        apply(context, |catalog| catalog.adopt_change(copy))
     }),
     spec(OUTRANK, "__outrank", 2, |context, args| {
         let revision: u64 = number(args)?;
@@ -81,7 +81,9 @@ pub(super) const SPECS: &[Spec] = &[
         let generation = number(args)?;
         let missing = (1..args.len() - 1).map(|at| number(args.skip(at)));
         let missing: Vec<u16> = missing.collect::<Result<_, _>>()?;
-        apply(context, |catalog| catalog.recovering(generation, &missing))
+        apply(context, |catalog| {
+            catalog.recovery_change(generation, &missing)
+        })
     }),
 ];
 

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn help_shows_what_is_taken() {
+    fn usage_shows_the_arguments() {
         for (name, expected) in [
             ("acl|whoami", ""),
             ("acl|cat", " [<category>]"),
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn every_container_helps() {
+    fn every_container_has_help() {
         for spec in public().filter(|spec| !spec.subcommands.is_empty()) {
             let Reply::Array(lines) = help(spec.name) else {
                 panic!("{} has no help", spec.name)

@@ -21,7 +21,7 @@ use super::tips::tips;
 /// # Errors
 /// Redis' texts.
 pub fn command(args: Args<'_>) -> Result<Reply<'static>, Error> {
-    command_at(args, version::spoken())
+    command_at(args, version::supported())
 }
 
 /// As [`command`], with the table of a cluster version: every replica must give a script the same reply.
@@ -155,7 +155,7 @@ fn set_bits(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = &
 
 fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
     let (first_access, rest_access) = Access::of(spec);
-    let alike = first_access == rest_access;
+    let same_access = first_access == rest_access;
     // Keys behind a word that may stand anywhere, or made of what the key holds.
     let unknown = |flags: Reply<'static>| {
         let unknown = || pairs([("type", text("unknown")), ("spec", Reply::Map(vec![]))]);
@@ -170,18 +170,18 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
         _ if spec.name == "sort" || spec.name == "sort_ro" => {
             let key = key_spec(first_access, 1, range(0, 1, 0));
             let patterns = unknown(names(first_access.flags()));
-            let destination = (!alike).then(|| unknown(names(rest_access.flags())));
+            let destination = (!same_access).then(|| unknown(names(rest_access.flags())));
             [key, patterns].into_iter().chain(destination).collect()
         }
         // Behind the radius and its unit the result may be given a key.
         Keys::Custom(_) if spec.name.starts_with("georadius") => {
             let from = -spec.arity;
             let stored = ["STORE", "STOREDIST"]
-                .map(|word| key_spec_behind_word(rest_access, word, from, range(0, 1, 0)));
+                .map(|word| key_spec_after_keyword(rest_access, word, from, range(0, 1, 0)));
             let key = key_spec(first_access, 1, range(0, 1, 0));
             [key].into_iter().chain(stored).collect()
         }
-        Keys::Range { first, last, step } if alike || last == first => {
+        Keys::Range { first, last, step } if same_access || last == first => {
             let last = if last < 0 { last } else { last - first };
             vec![key_spec(first_access, first, range(last, step, 0))]
         }
@@ -202,7 +202,7 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
         Keys::CountedPairs => vec![key_spec(first_access, 1, counted(2))],
         Keys::Streams { from } => {
             let ids = range(-1, 1, 2);
-            vec![key_spec_behind_word(
+            vec![key_spec_after_keyword(
                 first_access,
                 "STREAMS",
                 from as i32,
@@ -215,33 +215,33 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
 
 /// One key specification: keys from argument `index` on, found as `find` says.
 fn key_spec(access: Access, index: i32, find: Reply<'static>) -> Reply<'static> {
-    let place = pairs([("index", Reply::Int(index as i64))]);
-    key_spec_behind(access, "index", place, find)
+    let search = pairs([("index", Reply::Int(index as i64))]);
+    key_spec_with_search(access, "index", search, find)
 }
 
 /// The same, behind a word that is looked for from argument `from` on.
-fn key_spec_behind_word(
+fn key_spec_after_keyword(
     access: Access,
     word: &'static str,
     from: i32,
     find: Reply<'static>,
 ) -> Reply<'static> {
     let from = Reply::Int(from as i64);
-    let place = pairs([("keyword", text(word)), ("startfrom", from)]);
-    key_spec_behind(access, "keyword", place, find)
+    let search = pairs([("keyword", text(word)), ("startfrom", from)]);
+    key_spec_with_search(access, "keyword", search, find)
 }
 
 /// The same, where the keys begin at a place of this kind.
-fn key_spec_behind(
+fn key_spec_with_search(
     access: Access,
     kind: &'static str,
-    place: Reply<'static>,
+    search: Reply<'static>,
     find: Reply<'static>,
 ) -> Reply<'static> {
-    let begin = pairs([("type", text(kind)), ("spec", place)]);
+    let begin_search = pairs([("type", text(kind)), ("spec", search)]);
     pairs([
         ("flags", names(access.flags())),
-        ("begin_search", begin),
+        ("begin_search", begin_search),
         ("find_keys", find),
     ])
 }
@@ -365,7 +365,7 @@ fn keys(
     version: u16,
     each: impl Fn(&[u8], Access) -> Reply<'static>,
 ) -> Result<Reply<'static>, Error> {
-    let is_second = version >= version::SECOND;
+    let since_v2 = version >= version::SECOND;
     let name = args.at(0).unwrap_or_default();
     let spec = match (super::by_name(name), args.at(1)) {
         (Some(container), Some(word)) if !container.subcommands.is_empty() => {
@@ -375,7 +375,7 @@ fn keys(
     };
     let spec = spec.filter(|spec| spec.version <= version);
     let spec = spec.ok_or(Error::fixed("ERR Invalid command specified"))?;
-    if matches!(spec.keys, Keys::None) || (is_second && !Access::of(spec).0.is_of_keys()) {
+    if matches!(spec.keys, Keys::None) || (since_v2 && !Access::of(spec).0.is_key()) {
         return Err(Error::fixed("ERR The command has no key arguments"));
     }
     if resolve(args).is_err() {
@@ -385,13 +385,13 @@ fn keys(
     }
     let (first, rest) = Access::reported(spec, args, version);
     let mut found = Vec::new();
-    if !is_second || has_counted_keys(spec, args) {
+    if !since_v2 || has_counted_keys(spec, args) {
         spec.each_key(args, |at| {
             let access = if found.is_empty() { first } else { rest };
             found.push(each(args.get(at), access));
         });
     }
-    let may_have_none = is_second && spec.flags.has(Flags::NO_MANDATORY_KEYS);
+    let may_have_none = since_v2 && spec.flags.has(Flags::NO_MANDATORY_KEYS);
     if found.is_empty() && !may_have_none {
         return Err(Error::fixed("ERR Invalid arguments specified for command"));
     }

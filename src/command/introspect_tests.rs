@@ -67,7 +67,7 @@ fn docs_has_redis_shape() {
 }
 
 #[test]
-fn list_filters() {
+fn command_list_applies_filters() {
     let names = |line: &str| -> Vec<String> {
         let out = bytes(line, Protocol::Resp2);
         out.split(' ')
@@ -106,7 +106,7 @@ fn list_filters() {
 }
 
 #[test]
-fn keys_of_requests() {
+fn getkeys_returns_the_keys_of_a_request() {
     for (line, expected) in [
         ("getkeys get a", "*1 $1 a "),
         ("getkeys mset a 1 b 2", "*2 $1 a $1 b "),
@@ -157,7 +157,7 @@ fn keys_of_requests() {
 /// Scripts can call `COMMAND`, so a log of cluster version 1 needs the replies of that version.
 #[test]
 fn version_1_keeps_its_replies() {
-    let at_first = |line: &str| {
+    let at_v1 = |line: &str| {
         let reply = request(line, |args| command_at(args, version::FIRST));
         let mut out = Vec::new();
         encode(
@@ -183,12 +183,12 @@ fn version_1_keeps_its_replies() {
             "*1 *2 $1 a ~2 +OW +update ",
         ),
     ] {
-        assert_eq!(at_first(&format!("command {line}")), expected, "{line}");
+        assert_eq!(at_v1(&format!("command {line}")), expected, "{line}");
     }
-    let docs = at_first("command docs set");
+    let docs = at_v1("command docs set");
     assert!(docs.contains("IFEQ") && !docs.contains("IFNE"), "{docs}");
     assert_ne!(
-        at_first("command count"),
+        at_v1("command count"),
         bytes("command count", Protocol::Resp3)
     );
 }

@@ -21,14 +21,14 @@ pub struct KeyMisses {
 impl KeyMisses {
     /// Those of a command, where misses are asked for.
     #[inline]
-    pub(super) fn asked_for(
+    pub(super) fn if_enabled(
         spec: &Spec,
         context: &Context<'_>,
         args: Args<'_>,
     ) -> Option<KeyMisses> {
         // A script looks for nothing itself: the commands that it calls do.
-        let is_asked = context.sink.asks_for(Event::Missed) && spec.group != Group::Scripting;
-        is_asked.then(|| KeyMisses::before(spec, context, args))
+        let is_enabled = context.sink.wants(Event::Missed) && spec.group != Group::Scripting;
+        is_enabled.then(|| KeyMisses::before(spec, context, args))
     }
 
     /// Those of a command that is about to run.
@@ -39,7 +39,7 @@ impl KeyMisses {
         spec.each_key(args, |at| {
             let access = if is_first { first } else { rest };
             is_first = false;
-            let may_read = access.reads() || access.varies() || spec.is_taking();
+            let may_read = access.reads() || access.varies() || spec.consumes_stream();
             if may_read && context.peek_entry(args.get(at)).is_none() {
                 keys.push(Text::key(args.get(at)));
             }

@@ -4,11 +4,11 @@ use crate::config::{Consistency, Durability};
 use crate::resp::{Args, Error};
 
 use super::families::connection::session;
-use super::families::scripting::KEEP;
+use super::families::scripting::CACHE_SCRIPT;
+use super::group_split::RELEASE;
 use super::handover::RECOVERED;
-use super::partition::RELEASE;
 use super::resolve::resolve;
-use super::spec::{Flags, Group, Keys, Reach, Spec};
+use super::spec::{Flags, Group, KeyScope, Keys, Spec};
 use super::transaction::{CATALOG, REFUSED};
 use super::user_change::{DELETE_USERS, REPLACE_USERS, SET_USER};
 
@@ -41,7 +41,7 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
         // down, nobody could lower the minimum or revoke a password.
         CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
         // No client's writes.
-        RELEASE..=RECOVERED | KEEP | REFUSED => Durability::Low,
+        RELEASE..=RECOVERED | CACHE_SCRIPT | REFUSED => Durability::Low,
         _ => minimum,
     }
 }
@@ -115,14 +115,14 @@ pub fn read_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
 }
 
 /// The keys of `WITH` are those of the command in it.
-fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> Reach {
+fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
     if let Ok((_, at)) = split_with(args) {
         let inner = args.skip(at);
         if let Ok(spec) = resolve(inner) {
             return spec.each_key(inner, |key| positions.push(at + key));
         }
     }
-    Reach::Named
+    KeyScope::Named
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn its_keys_are_the_commands() {
+    fn with_reports_the_keys_of_the_inner_command() {
         request("with durability low mset a 1 b 2", |args| {
             let mut keys = Vec::new();
             resolve(args).unwrap().each_key(args, |at| keys.push(at));

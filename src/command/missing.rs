@@ -36,9 +36,9 @@ pub(super) fn missing(name: &[u8]) -> Option<String> {
     if MISSING.split(' ').any(|one| one == name) {
         return Some(String::new());
     }
-    let is_meant = |one: &str| one == name || (one.ends_with('.') && name.starts_with(one));
+    let is_match = |one: &str| one == name || (one.ends_with('.') && name.starts_with(one));
     let mut features = FEATURES.iter();
-    let (feature, _) = features.find(|(_, names)| names.split(' ').any(is_meant))?;
+    let (feature, _) = features.find(|(_, names)| names.split(' ').any(is_match))?;
     Some(format!(", which has no {feature}"))
 }
 
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_is_both_missing_and_there() {
+    fn no_missing_command_is_in_the_table() {
         for name in MISSING.split(' ') {
             assert!(
                 by_full_name(name.as_bytes()).is_none(),

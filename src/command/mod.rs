@@ -24,27 +24,26 @@
 
 mod access;
 mod blocking;
-pub mod census;
 mod confinement;
 mod context;
 pub mod custom;
 mod eval;
 mod eventual;
 mod expiry;
-#[cfg(test)]
-mod facts_tests;
 mod families;
 #[cfg(test)]
 pub(crate) mod golden;
+pub mod group_split;
 pub mod handover;
 mod help;
 mod introspect;
 mod key_misses;
 mod levels;
+#[cfg(test)]
+mod metadata_tests;
 mod missing;
 pub mod mutation;
 mod nested;
-pub mod partition;
 mod permission;
 mod placement;
 mod propagation;
@@ -61,6 +60,7 @@ pub mod secret;
 mod side_effects;
 mod spec;
 mod split;
+pub mod subscriber_counts;
 mod syntax;
 mod table;
 mod tips;
@@ -71,18 +71,18 @@ mod user_settings;
 pub mod user_show;
 
 pub use access::Access;
-pub use blocking::Waits;
+pub use blocking::BlockingSpec;
 pub use confinement::{Confinement, ScriptName};
 pub use context::{Context, Rng};
-pub use eval::{brings_new, skip_scripts_of};
-pub use eventual::{added_by, is_of_no_database, refused_by_eventual, runs_script};
+pub use eval::{has_uncached_script, skip_scripts_of};
+pub use eventual::{added_by, is_db_independent, refused_by_eventual, runs_script};
 pub use expiry::timeout_ms;
-pub use families::diagnostics::{LOOK, VALUE_DIGESTS};
+pub use families::diagnostics::{DEBUG_OBJECT, VALUE_DIGESTS};
 pub use families::hll::registers as hll_registers;
 pub use families::keys::{EVICT, EXPIRE, TOUCH, cursor_shard};
 pub use families::pubsub::{Fanout, PUBLISH, SPUBLISH};
 pub use families::script::scripts::Sha;
-pub use families::scripting::KEEP;
+pub use families::scripting::CACHE_SCRIPT;
 pub use families::string::keeps_ttl;
 pub use families::{configure, latency, memory};
 pub use help::help;
@@ -94,20 +94,20 @@ pub use permission::{Denied, Reason, permits};
 pub use placement::{placement, placement_error};
 pub use rename::rename;
 pub use replicaof::{
-    FOLLOW, OVERTAKEN, READ_ONLY, dropped_writes, is_following, is_refused_by_replica, may_write,
-    replica_refusal,
+    OVERTAKEN, READ_ONLY, SOURCE_BATCH, dropped_writes, is_refused_by_replica,
+    is_replicaof_command, may_write, replica_refusal,
 };
 pub use resolve::{by_full_name, by_original_name, resolve};
-pub use runner::{At, Listener, run, run_owned, run_queued, run_read};
+pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued, run_read};
 pub use spec::{
-    Arity, Category, Combine, Flags, Group, Handler, Keys, Outcome, Reach, Route, Spec,
+    Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };
 pub use split::Split;
 pub use table::{by_id, by_name, public, table};
 pub use transaction::{
-    CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_place, each_place_without_catalog,
+    CATALOG, DIGEST, EXEC, REFUSED, VERSION, each_db_key, each_db_key_without_catalog,
     queued_command, run_transaction, write_watched,
 };
 pub use user_change::{DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted};
-pub use user_names::{user_or_nobody, users};
-pub use user_settings::{Asked, reading, users_of_file};
+pub use user_names::{user_or_deny_all, users};
+pub use user_settings::{ConfiguredUsers, rule_options, users_of_file};

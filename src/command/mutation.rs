@@ -23,7 +23,7 @@ pub const MANY: u16 = u16::MAX;
 
 /// Flags of a command.
 const MEMORY_FULL: u8 = 1;
-const TRAILERS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::Census as u8;
+const TRAILERS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
 const UPPER_CASE: u8 = 16;
 
 /// What may follow the arguments. The values are flags.
@@ -34,8 +34,8 @@ pub enum Trailer {
     User = 2,
     /// The command's name, if it was typed in mixed case. From cluster version 2 on.
     Name = 4,
-    /// Subscriber counts for scripts that publish, see `census.rs`. From cluster version 2 on.
-    Census = 8,
+    /// Subscriber counts for scripts that publish, see `subscriber_counts.rs`. From cluster version 2 on.
+    SubscriberCounts = 8,
 }
 
 /// Bytes before the arguments.
@@ -76,7 +76,7 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
 }
 
 /// Notes that memory was full when the command at the start of `bytes` was taken.
-pub fn note_memory_full(bytes: &mut [u8]) {
+pub fn set_memory_full(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
         *flag |= MEMORY_FULL;
     }
@@ -105,28 +105,28 @@ pub fn head(bytes: &[u8]) -> Option<Head> {
     })
 }
 
-/// Adds a trailer to the command that was appended to `out` from `begin` on. It has no later one yet.
+/// Adds a trailer to the command that was appended to `out` from `start` on. It has no later one yet.
 #[cold]
-pub fn add_trailer(out: &mut Vec<u8>, begin: usize, trailer: Trailer, bytes: &[u8]) {
-    debug_assert!(out[begin + 9] & TRAILERS < trailer as u8);
+pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u8]) {
+    debug_assert!(out[start + 9] & TRAILERS < trailer as u8);
     out.extend_from_slice(bytes);
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    let length = (out.len() - begin) as u32;
-    out[begin..begin + 4].copy_from_slice(&length.to_le_bytes());
-    out[begin + 9] |= trailer as u8;
+    let length = (out.len() - start) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    out[start + 9] |= trailer as u8;
 }
 
 /// Splits a command that has trailers into what precedes `wanted`, and that trailer if it has it.
 #[cold]
 fn split(bytes: &[u8], head: Head, wanted: Trailer) -> Option<(&[u8], &[u8])> {
     let (mut rest, mut last) = (bytes.get(..head.length)?, &[][..]);
-    for trailer in [Trailer::Census, Trailer::Name, Trailer::User] {
+    for trailer in [Trailer::SubscriberCounts, Trailer::Name, Trailer::User] {
         if head.flags & trailer as u8 != 0 && trailer as u8 >= wanted as u8 {
             let (before, length) = rest.split_last_chunk::<4>()?;
-            let begin = before
+            let start = before
                 .len()
                 .checked_sub(u32::from_le_bytes(*length) as usize)?;
-            (rest, last) = before.split_at(begin);
+            (rest, last) = before.split_at(start);
         }
     }
     Some((rest, last))
@@ -147,13 +147,13 @@ pub fn user(bytes: &[u8], head: Head) -> Option<&[u8]> {
     trailer(bytes, head, Trailer::User)
 }
 
-/// Records how the name was typed of the command that was appended to `out` from `begin` on.
+/// Records how the name was typed of the command that was appended to `out` from `start` on.
 #[inline]
-pub fn note_spelling(out: &mut Vec<u8>, begin: usize, name: &[u8], cluster_version: u16) {
+pub fn record_name_case(out: &mut Vec<u8>, start: usize, name: &[u8], cluster_version: u16) {
     if !name.iter().any(u8::is_ascii_lowercase) {
-        out[begin + 9] |= UPPER_CASE;
+        out[start + 9] |= UPPER_CASE;
     } else if name.iter().any(u8::is_ascii_uppercase) && cluster_version >= version::SECOND {
-        add_trailer(out, begin, Trailer::Name, name);
+        add_trailer(out, start, Trailer::Name, name);
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_reads_back_and_damage_does_not() {
+    fn mutation_round_trips_and_corruption_is_rejected() {
         let mut bytes = Vec::new();
         write_slices(&mut bytes, 7, 99, 3, &[b"key", b"", b"value"]);
         let mut spans = Vec::new();
@@ -240,23 +240,23 @@ mod tests {
 
     #[test]
     fn every_combination_of_trailers_reads_back() {
-        for (user, name, census) in (0..12).map(|n| (n & 1 == 1, n / 4, n & 2 == 2)) {
+        for (user, name, has_counts) in (0..12).map(|n| (n & 1 == 1, n / 4, n & 2 == 2)) {
             let (name, mut bytes) = ([&b"set"[..], b"SET", b"sEt"][name], Vec::new());
             write_slices(&mut bytes, 2, 0, 0, &[b"key", b"value"]);
             if user {
                 add_trailer(&mut bytes, 0, Trailer::User, b"alice");
             }
-            note_spelling(&mut bytes, 0, name, version::SECOND);
-            if census {
-                add_trailer(&mut bytes, 0, Trailer::Census, b"");
+            record_name_case(&mut bytes, 0, name, version::SECOND);
+            if has_counts {
+                add_trailer(&mut bytes, 0, Trailer::SubscriberCounts, b"");
             }
             let (found, mut spans) = (head(&bytes).unwrap(), Vec::new());
             let read = args(&bytes, found, &mut spans).unwrap();
             assert_eq!((read.len(), read.get(2)), (3, &b"value"[..]));
             assert_eq!(typed_name("set", read), name);
             assert_eq!(super::user(&bytes, found), user.then_some(&b"alice"[..]));
-            let counted = trailer(&bytes, found, Trailer::Census);
-            assert_eq!(counted, census.then_some(&b""[..]));
+            let counted = trailer(&bytes, found, Trailer::SubscriberCounts);
+            assert_eq!(counted, has_counts.then_some(&b""[..]));
         }
     }
 
@@ -266,12 +266,12 @@ mod tests {
         let mut bytes = Vec::new();
         write_slices(&mut bytes, 7, 0, 0, &[b"key"]);
         let plain = bytes.clone();
-        note_spelling(&mut bytes, 0, b"Get", version::FIRST);
+        record_name_case(&mut bytes, 0, b"Get", version::FIRST);
         assert_eq!(bytes, plain);
     }
 
     #[test]
-    fn a_command_may_name_a_user() {
+    fn user_trailer_round_trips() {
         let mut bytes = b"before".to_vec();
         write_slices(&mut bytes, 7, 99, 3, &[b"key", b"value"]);
         assert_eq!(user(&bytes[6..], head(&bytes[6..]).unwrap()), None);

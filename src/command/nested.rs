@@ -3,7 +3,7 @@
 //!
 //! Where the outer command has every shard's keyspace at hand ([`Context::others`]), the keys that the
 //! inner one names come together for it and go home behind it. One that names keys only while it
-//! runs looks for them itself ([`Context::entry_anywhere`], [`Context::at`]).
+//! runs looks for them itself ([`Context::entry_anywhere`], [`Context::on_shard_of`]).
 
 use crate::catalog::version;
 use crate::keyspace::Lent;
@@ -15,11 +15,11 @@ use super::context::{Context, Rng};
 use super::families::keys::cursor_shard;
 use super::families::pubsub::Fanout;
 use super::runner::{Listener, run_owned};
-use super::spec::{Combine, Reach, Route, Spec};
-use super::transaction::each_place;
+use super::spec::{Combine, KeyScope, Route, Spec};
+use super::transaction::each_db_key;
 
 /// A database, a key, and the key's shard.
-type Place = (u8, Vec<u8>, usize);
+type KeyLocation = (u8, Vec<u8>, usize);
 
 /// Runs a command inside the one that has `context`: the same reply, and the same changes, on any
 /// number of shards. `listener` hears of them, once for each shard that it runs on.
@@ -33,7 +33,7 @@ pub fn run_nested(
     listener: &mut impl Listener,
 ) -> Reply<'static> {
     if spec.publishes() {
-        let is_origin = context.publishes;
+        let is_origin = context.is_origin;
         if context.is_from_source() && context.since(version::SECOND) {
             // Each node delivers it when it has applied the writes before it.
             listener.publish(spec, args, Fanout::Replica { is_origin });
@@ -48,7 +48,7 @@ pub fn run_nested(
         let mut inner = Context {
             keyspace: context.keyspace,
             others: context.others,
-            revised: context.revised,
+            changed_catalog: context.changed_catalog,
             user: context.user.clone(),
             sink: context.sink,
             db: db as usize,
@@ -68,45 +68,51 @@ pub fn run_nested(
             context.on_shard(cursor_shard(cursor as u64, shards), &mut run)
         }
         Route::ReadAll(combine) | Route::WriteAll(combine) => {
-            let shares = (0..shards).map(|shard| context.on_shard(shard, &mut run));
-            combined(combine, shares.collect(), &mut Rng::new(seed))
+            let replies = (0..shards).map(|shard| context.on_shard(shard, &mut run));
+            combined(combine, replies.collect(), &mut Rng::new(seed))
         }
         _ => {
-            let mut places: Vec<Place> = Vec::new();
+            let mut locations: Vec<KeyLocation> = Vec::new();
             let catalog = context.latest_catalog();
-            let reach = each_place(catalog, spec, db, args, &mut |db, key| {
-                places.push((db, key.to_vec(), shard_of(slot_of(key), shards)));
+            let scope = each_db_key(catalog, spec, db, args, &mut |db, key| {
+                locations.push((db, key.to_vec(), shard_of(slot_of(key), shards)));
             });
-            let first = places.first().map_or(context.shard, |place| place.2);
-            context.on_shard(first, |context| match reach {
-                Reach::Named => with_keys(context, &places, run),
-                Reach::Slot | Reach::All => run(context),
+            let first = locations
+                .first()
+                .map_or(context.shard, |location| location.2);
+            context.on_shard(first, |context| match scope {
+                KeyScope::Named => with_keys(context, &locations, run),
+                KeyScope::Slot | KeyScope::All => run(context),
             })
         }
     }
 }
 
-/// Runs `act` with these keys in the context's own keyspace, and no other keyspace at hand.
+/// Runs `action` with these keys in the context's own keyspace, and no other keyspace at hand.
 fn with_keys<R>(
     context: &mut Context<'_>,
-    places: &[Place],
-    act: impl FnOnce(&mut Context<'_>) -> R,
+    locations: &[KeyLocation],
+    action: impl FnOnce(&mut Context<'_>) -> R,
 ) -> R {
-    let own = context.shard;
-    let foreign = || places.iter().filter(|place| place.2 != own);
-    for (db, key, shard) in foreign() {
+    let local_shard = context.shard;
+    let remote = || {
+        locations
+            .iter()
+            .filter(|location| location.2 != local_shard)
+    };
+    for (db, key, shard) in remote() {
         Lent::take(&mut context.others[*shard], *db, key).put(context.keyspace);
     }
-    let result = act(&mut Context {
+    let result = action(&mut Context {
         keyspace: context.keyspace,
         others: &mut [],
-        revised: context.revised,
+        changed_catalog: context.changed_catalog,
         user: context.user.clone(),
         sink: context.sink,
         rng: context.rng,
         ..*context
     });
-    for (db, key, shard) in foreign() {
+    for (db, key, shard) in remote() {
         Lent::take(context.keyspace, *db, key).put(&mut context.others[*shard]);
     }
     result
@@ -115,21 +121,21 @@ fn with_keys<R>(
 /// Makes one reply of the shards' replies. An error of any shard is the reply.
 pub fn combined(
     combine: Combine,
-    mut shares: Vec<Reply<'static>>,
+    mut replies: Vec<Reply<'static>>,
     rng: &mut Rng,
 ) -> Reply<'static> {
-    if let Some(error) = shares
+    if let Some(error) = replies
         .iter()
-        .position(|share| matches!(share, Reply::Error(_)))
+        .position(|reply| matches!(reply, Reply::Error(_)))
     {
-        return shares.swap_remove(error);
+        return replies.swap_remove(error);
     }
     match combine {
         Combine::Sum => Reply::Int(
-            shares
+            replies
                 .iter()
-                .map(|share| {
-                    if let Reply::Int(value) = share {
+                .map(|reply| {
+                    if let Reply::Int(value) = reply {
                         *value
                     } else {
                         0
@@ -138,21 +144,21 @@ pub fn combined(
                 .sum(),
         ),
         Combine::Concat => Reply::Array(
-            shares
+            replies
                 .into_iter()
-                .flat_map(|share| match share {
+                .flat_map(|reply| match reply {
                     Reply::Array(items) | Reply::Set(items) => items,
                     _ => Vec::new(),
                 })
                 .collect(),
         ),
         Combine::First | Combine::Catalog | Combine::Cursor => {
-            shares.into_iter().next().unwrap_or(Reply::Null)
+            replies.into_iter().next().unwrap_or(Reply::Null)
         }
         Combine::Digest => {
             let mut sum = Digest::default();
-            for share in &shares {
-                if let Reply::Bulk(bytes) = share
+            for reply in &replies {
+                if let Reply::Bulk(bytes) = reply
                     && let Ok(bytes) = <&[u8; DIGEST_BYTES]>::try_from(&bytes[..])
                 {
                     sum += Digest::from_bytes(bytes);
@@ -160,23 +166,23 @@ pub fn combined(
             }
             Reply::Raw(format!("+{sum}\r\n").into_bytes().into())
         }
-        Combine::Pick => picked(shares, rng),
+        Combine::Pick => pick_weighted(replies, rng),
     }
 }
 
 /// One of the shards' candidates, each with the number of keys that it stands for.
-fn picked(shares: Vec<Reply<'static>>, rng: &mut Rng) -> Reply<'static> {
-    let mut candidates = Vec::with_capacity(shares.len());
+fn pick_weighted(replies: Vec<Reply<'static>>, rng: &mut Rng) -> Reply<'static> {
+    let mut candidates = Vec::with_capacity(replies.len());
     let mut total = 0;
-    for share in shares {
-        if let Reply::Array(mut pair) = share
+    for reply in replies {
+        if let Reply::Array(mut pair) = reply
             && let Some(Reply::Int(keys)) = pair.pop()
         {
             total += keys as usize;
             candidates.extend(pair.pop().map(|candidate| (total, candidate)));
         }
     }
-    let drawn = rng.below(total);
-    let found = candidates.into_iter().find(|(upto, _)| drawn < *upto);
+    let sample = rng.below(total);
+    let found = candidates.into_iter().find(|(upto, _)| sample < *upto);
     found.map_or(Reply::Null, |(_, candidate)| candidate)
 }

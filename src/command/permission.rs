@@ -10,7 +10,7 @@ use crate::acl::{IDS_MAX, Permission, Selector, User};
 use crate::resp::{Args, Error};
 
 use super::access::Access;
-use super::spec::{Flags, Reach, Spec};
+use super::spec::{Flags, KeyScope, Spec};
 use super::table::SENDABLE;
 
 /// Why a user may not do something. Where he has several selectors, the greatest of their reasons counts.
@@ -34,7 +34,7 @@ pub enum Reason {
 
 /// What a command touches.
 #[derive(Debug, Clone, Copy)]
-struct Touched {
+struct Requirements {
     /// What it does to its first key, and to the others.
     first: Permission,
     rest: Permission,
@@ -54,7 +54,7 @@ enum Channels {
     Patterns,
 }
 
-const NOTHING: Touched = Touched {
+const NO_REQUIREMENTS: Requirements = Requirements {
     first: Permission::NONE,
     rest: Permission::NONE,
     keys: false,
@@ -63,16 +63,16 @@ const NOTHING: Touched = Touched {
 };
 
 /// By the commands' ids.
-static TOUCHED: LazyLock<Box<[Touched]>> = LazyLock::new(|| {
-    let mut touched = vec![NOTHING; IDS_MAX];
+static REQUIREMENTS: LazyLock<Box<[Requirements]>> = LazyLock::new(|| {
+    let mut required = vec![NO_REQUIREMENTS; IDS_MAX];
     let all = SENDABLE.iter().copied();
     for spec in all.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
-        touched[usize::from(spec.id)] = touched_by(spec);
+        required[usize::from(spec.id)] = requirements_of(spec);
     }
-    touched.into()
+    required.into()
 });
 
-fn touched_by(spec: &Spec) -> Touched {
+fn requirements_of(spec: &Spec) -> Requirements {
     let (first, rest) = Access::of(spec);
     let channels = match spec.name {
         "publish" | "spublish" => Channels::One,
@@ -80,11 +80,11 @@ fn touched_by(spec: &Spec) -> Touched {
         "psubscribe" => Channels::Patterns,
         _ => Channels::None,
     };
-    Touched {
+    Requirements {
         first: first.permission(),
         rest: rest.permission(),
         // The command behind a WITH is looked at by itself.
-        keys: spec.has_keys() && first.is_of_keys() && spec.name != "with",
+        keys: spec.has_keys() && first.is_key() && spec.name != "with",
         varies: first.varies(),
         channels,
     }
@@ -96,13 +96,13 @@ fn touched_by(spec: &Spec) -> Touched {
 /// What he may not.
 #[inline]
 pub fn permits(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
-    let touched = TOUCHED[usize::from(spec.id) % IDS_MAX];
+    let required = REQUIREMENTS[usize::from(spec.id) % IDS_MAX];
     let mut denied = Denied {
         reason: Reason::Command,
         at: 0,
     };
     for selector in user.selectors() {
-        match selected(selector, spec, touched, args) {
+        match check_selector(selector, spec, required, args) {
             Ok(()) => return Ok(()),
             Err(other) => denied = denied.max(other),
         }
@@ -111,47 +111,47 @@ pub fn permits(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
 }
 
 #[inline]
-fn selected(
+fn check_selector(
     selector: &Selector,
     spec: &Spec,
-    touched: Touched,
+    required: Requirements,
     args: Args<'_>,
 ) -> Result<(), Denied> {
     if !selector.may_run(spec.id, args.at(1)) && !spec.flags.has(Flags::NO_AUTH) {
         let reason = Reason::Command;
         return Err(Denied { reason, at: 0 });
     }
-    if touched.keys && !selector.has_all_keys() {
-        if spec.is_single_key() && !touched.varies && args.len() > 1 {
-            if !selector.may_touch(args.get(1), touched.first) {
+    if required.keys && !selector.has_all_keys() {
+        if spec.is_single_key() && !required.varies && args.len() > 1 {
+            if !selector.may_touch(args.get(1), required.first) {
                 let reason = Reason::Key;
                 return Err(Denied { reason, at: 1 });
             }
         } else {
-            look_at_keys(selector, spec, touched, args)?;
+            check_keys(selector, spec, required, args)?;
         }
     }
-    match touched.channels {
+    match required.channels {
         Channels::None => Ok(()),
-        channels => look_at_channels(selector, channels, args),
+        channels => check_channels(selector, channels, args),
     }
 }
 
-fn look_at_keys(
+fn check_keys(
     selector: &Selector,
     spec: &Spec,
-    touched: Touched,
+    required: Requirements,
     args: Args<'_>,
 ) -> Result<(), Denied> {
-    let (mut permission, rest) = match touched.varies {
-        false => (touched.first, touched.rest),
+    let (mut permission, rest) = match required.varies {
+        false => (required.first, required.rest),
         true => {
             let (first, rest) = Access::of_request(spec, args);
             (first.permission(), rest.permission())
         }
     };
     let mut denied = None;
-    let reach = spec.each_key(args, |at| {
+    let scope = spec.each_key(args, |at| {
         if denied.is_none() && !selector.may_touch(args.get(at), permission) {
             denied = Some(at);
         }
@@ -161,7 +161,7 @@ fn look_at_keys(
         let reason = Reason::Key;
         return Err(Denied { reason, at });
     }
-    if reach > Reach::Named && !selector.may_touch_all(Permission::READ) {
+    if scope > KeyScope::Named && !selector.may_touch_all(Permission::READ) {
         let is_pattern = |at: usize| args.at(at).is_some_and(|one| one.contains(&b'*'));
         let by = (2..args.len()).find(|at| args.is(*at, "by") && is_pattern(at + 1));
         return Err(match by {
@@ -178,7 +178,7 @@ fn look_at_keys(
     Ok(())
 }
 
-fn look_at_channels(selector: &Selector, channels: Channels, args: Args<'_>) -> Result<(), Denied> {
+fn check_channels(selector: &Selector, channels: Channels, args: Args<'_>) -> Result<(), Denied> {
     let count = if channels == Channels::One {
         1
     } else {
@@ -188,9 +188,9 @@ fn look_at_channels(selector: &Selector, channels: Channels, args: Args<'_>) -> 
     let mut named = args.iter_from(1).take(count);
     let denied = named.position(|name| !selector.may_use_channel(name, is_pattern));
     match denied {
-        Some(place) => Err(Denied {
+        Some(index) => Err(Denied {
             reason: Reason::Channel,
-            at: place + 1,
+            at: index + 1,
         }),
         None => Ok(()),
     }

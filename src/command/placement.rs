@@ -4,10 +4,10 @@ use crate::catalog::Change;
 use crate::resp::{Args, Error};
 use crate::slot::{Placement, slot_of};
 
-use super::families::scripting::KEEP;
-use super::partition::is_of_partition;
-use super::replicaof::is_following;
-use super::spec::{Combine, Group, Reach, Route, Spec};
+use super::families::scripting::CACHE_SCRIPT;
+use super::group_split::is_partitioning_command;
+use super::replicaof::is_replicaof_command;
+use super::spec::{Combine, Group, KeyScope, Route, Spec};
 use super::transaction::{CATALOG, EXEC, each_watched, queued_command};
 
 pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
@@ -23,20 +23,20 @@ pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
 
 fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
     match spec.route {
-        _ if is_following(spec) => Placement::Unsupported("REPLICAOF"),
+        _ if is_replicaof_command(spec) => Placement::Unsupported("REPLICAOF"),
         Route::WriteAll(Combine::Catalog) if is_shared(spec, args) => Placement::Shared,
         Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
         _ if spec.id == EXEC => placement_of_transaction(args),
         Route::Read | Route::Write => {
             let mut all = Placement::Anywhere;
-            let reach = spec.each_key(args, |at| {
+            let scope = spec.each_key(args, |at| {
                 if all != Placement::CrossSlot {
                     all = all.and(Placement::Slot(slot_of(args.get(at))));
                 }
             });
             // A script is held to its slot while it runs.
-            match reach == Reach::All && spec.group != Group::Scripting {
+            match scope == KeyScope::All && spec.group != Group::Scripting {
                 true => Placement::CrossSlot,
                 false => all,
             }
@@ -61,7 +61,7 @@ fn placement_of_transaction(args: Args<'_>) -> Placement {
 fn is_shared(spec: &Spec, args: Args<'_>) -> bool {
     match spec.id {
         CATALOG => Change::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared()),
-        _ => spec.id != KEEP && !is_of_partition(spec),
+        _ => spec.id != CACHE_SCRIPT && !is_partitioning_command(spec),
     }
 }
 

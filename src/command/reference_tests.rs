@@ -20,7 +20,8 @@ can call. *Eventual* marks the data commands that an [eventual database](eventua
 ";
 
 /// Prefixes of the commands that neither Redis nor Valkey has.
-const OWN: &str = "raft with client|consistency client|durability latency|stages object|version";
+const QUORATE_ONLY: &str =
+    "raft with client|consistency client|durability latency|stages object|version";
 
 /// The page's wording for summaries that are frozen in the table: see [`Spec::summary`].
 const REWORDED: &str = "\
@@ -47,7 +48,10 @@ wait Blocks until the given number of replicas have the connection's writes.";
 fn row(spec: &Spec) -> String {
     let mut words: Vec<&str> = spec.name.split('|').collect();
     let name = words.join(" ").to_uppercase();
-    let shown = match OWN.split(' ').any(|own| spec.name.starts_with(own)) {
+    let label = match QUORATE_ONLY
+        .split(' ')
+        .any(|prefix| spec.name.starts_with(prefix))
+    {
         true => format!("**`{name}{}`**", usage(spec.name).replace('|', "\\|")),
         false => format!("`{name}`"),
     };
@@ -66,13 +70,13 @@ fn row(spec: &Spec) -> String {
     let in_eventual = spec.route != Route::Session
         && with_args(&words, |args| refused_by_eventual(spec, args).is_none());
     let [script, eventual] = [in_script, in_eventual].map(|is| if is { " yes " } else { " " });
-    format!("| {shown} | {summary} |{script}|{eventual}|\n")
+    format!("| {label} | {summary} |{script}|{eventual}|\n")
 }
 
 #[test]
 fn golden_page_is_current() {
     let mut specs: Vec<&Spec> = SENDABLE.to_vec();
-    specs.retain(|spec| spec.id < custom::FIRST);
+    specs.retain(|spec| spec.id < custom::FIRST_ID);
     specs.sort_by_key(|spec| (group(spec.group), spec.name));
     let mut page = INTRODUCTION.to_string();
     for specs in specs.chunk_by(|one, other| one.group == other.group) {

@@ -17,10 +17,10 @@ use super::table::SENDABLE;
 /// The names that clients say, in lower case.
 pub(super) type Names = HashMap<String, &'static Spec>;
 
-static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(|| Mutex::new(born()));
+static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(|| Mutex::new(original_names()));
 
 /// Every command that a client can send, by its own name.
-fn born() -> Names {
+fn original_names() -> Names {
     SENDABLE
         .iter()
         .map(|&spec| (spec.name.to_string(), spec))
@@ -68,8 +68,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_change_in_turn() {
-        let mut names = born();
+    fn renames_apply_in_sequence() {
+        let mut names = original_names();
         let mut rename = |old: &str, new: &str| rename_in(&mut names, old, new);
         assert_eq!(rename("FLUSHALL", ""), Ok(()));
         assert_eq!(rename("Get", "flushall"), Ok(()));
@@ -78,7 +78,7 @@ mod tests {
             Ok(())
         );
         assert_eq!(rename("set", "SET"), Ok(()));
-        for (old, new, why) in [
+        for (old, new, error) in [
             ("get", "x", "No such command in rename-command"),
             ("__expire", "x", "No such command in rename-command"),
             ("set", "del", "Target command name already exists"),
@@ -88,7 +88,7 @@ mod tests {
                 "a subcommand cannot be renamed separately from its container",
             ),
         ] {
-            assert_eq!(rename(old, new), Err(why.into()), "{old}");
+            assert_eq!(rename(old, new), Err(error.into()), "{old}");
         }
         assert_eq!(names["a name longer than sixteen bytes"].name, "get");
         assert_eq!((names["set"].name, names["del"].name), ("set", "del"));

@@ -1,7 +1,7 @@
 //! `REPLICAOF` and its log entries: batches of the source's commands, each with the replication offset it reaches.
 //! Both are one mutation, so a new leader resumes at exactly that offset.
 //!
-//! | argument of [`FOLLOW`] | meaning |
+//! | argument of [`SOURCE_BATCH`] | meaning |
 //! |---|---|
 //! | 1 | number of the replication session |
 //! | 2 | expected offset; on a mismatch nothing is applied |
@@ -13,30 +13,30 @@
 //!
 //! Keys do not expire here while replicating: the source sends the deletion, and may just have extended the TTL.
 
-use crate::catalog::{Change, Dropped, Phase, Reached, version};
+use crate::catalog::{Change, Dropped, Phase, SourcePosition, version};
 use crate::keyspace::Keyspace;
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
-use super::eventual::is_of_no_database;
+use super::eventual::is_db_independent;
 use super::families::connection::{HELP, session};
 use super::mutation;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
 use super::transaction::{EXEC, REFUSED, queued_command};
 
 /// Id of a step of a following.
-pub const FOLLOW: u16 = 794;
+pub const SOURCE_BATCH: u16 = 794;
 
 const REPLICAOF: u16 = 790;
 const SLAVEOF: u16 = 791;
 
 /// How long somebody may take to say again that all keys may go, in ms.
-const ASKED_AGAIN_MS: u64 = 60_000;
+const CONFIRM_WINDOW_MS: u64 = 60_000;
 
 /// What a batch is refused with that another leader's has overtaken.
 pub const OVERTAKEN: &str = "OVERTAKEN";
 
-const STANDING: Flags = Flags::ADMIN
+const REPLICAOF_FLAGS: Flags = Flags::ADMIN
     .or(Flags::NOSCRIPT)
     .or(Flags::STALE)
     .or(Flags::NO_ASYNC_LOADING);
@@ -48,7 +48,7 @@ const fn spec(id: u16, name: &'static str, since: &'static str) -> Spec {
         route: Route::Write,
         since,
         summary: "Follows another server, or stands on its own again.",
-        ..Spec::on_key(Group::Server, id, name, 3, STANDING)
+        ..Spec::on_key(Group::Server, id, name, 3, REPLICAOF_FLAGS)
     }
 }
 
@@ -58,13 +58,13 @@ pub(super) const SPECS: &[Spec] = &[
     Spec {
         complexity: "O(N) where N is the size of the data.",
         summary: "Sends all data.",
-        ..asked(792, "sync", 1, Flags::NO_ASYNC_LOADING.or(Flags::NO_MULTI))
+        ..session_spec(792, "sync", 1, Flags::NO_ASYNC_LOADING.or(Flags::NO_MULTI))
     },
     Spec {
         since: "2.8.0",
         complexity: "O(N) where N is the size of the data, or of what was missed.",
         summary: "Sends all data, or what was missed, and then every change.",
-        ..asked(
+        ..session_spec(
             799,
             "psync",
             -3,
@@ -74,22 +74,22 @@ pub(super) const SPECS: &[Spec] = &[
     Spec {
         since: "3.0.0",
         summary: "Says what the connection can take of the data.",
-        ..asked(793, "replconf", -1, HELP.or(Flags::ALLOW_BUSY))
+        ..session_spec(793, "replconf", -1, HELP.or(Flags::ALLOW_BUSY))
     },
     Spec {
-        id: FOLLOW,
+        id: SOURCE_BATCH,
         name: "__follow",
         arity: -4,
         flags: Flags::WRITE.or(Flags::NOSCRIPT),
         version: version::FIRST,
         complexity: "That of the commands.",
         summary: "Carries out what a server that is followed has sent. Internal.",
-        ..spec(FOLLOW, "__follow", "7.2.0")
+        ..spec(SOURCE_BATCH, "__follow", "7.2.0")
     },
 ];
 
 /// What is answered by the core of the connection.
-const fn asked(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
+const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     session(
         id,
         name,
@@ -101,14 +101,14 @@ const fn asked(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 }
 
 /// Whether a command runs here, with every key at hand.
-pub fn is_following(spec: &Spec) -> bool {
-    matches!(spec.id, FOLLOW | REPLICAOF | SLAVEOF)
+pub fn is_replicaof_command(spec: &Spec) -> bool {
+    matches!(spec.id, SOURCE_BATCH | REPLICAOF | SLAVEOF)
 }
 
 /// Whether a command may be written while the cluster follows another server. What the log removes by itself
 /// is none: nobody proposes it then.
 pub fn may_write(spec: &Spec) -> bool {
-    is_following(spec) || spec.name.starts_with("__") && spec.id != EXEC
+    is_replicaof_command(spec) || spec.name.starts_with("__") && spec.id != EXEC
 }
 
 /// Whether a client's logged command is refused as a whole while the cluster follows another server.
@@ -157,7 +157,7 @@ pub(super) fn run(
     run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Outcome<'static> {
     match spec.id {
-        FOLLOW => step(context, args, run),
+        SOURCE_BATCH => apply_batch(context, args, run),
         _ => replica_of(context, args),
     }
 }
@@ -165,12 +165,12 @@ pub(super) fn run(
 fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let source = context.latest_catalog().source().cloned();
     if args.is(1, "no") && args.is(2, "one") {
-        if let Some(source) = source.filter(|source| source.is_followed()) {
-            let reached = Reached {
-                phase: Phase::Left,
-                ..source.reached
+        if let Some(source) = source.filter(|source| source.is_active()) {
+            let position = SourcePosition {
+                phase: Phase::Detached,
+                ..source.position
             };
-            context.change_catalog(Change::reach(&reached))?;
+            context.change_catalog(Change::set_source_position(&position))?;
         }
         return Ok(Reply::Ok);
     }
@@ -180,55 +180,55 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let host = std::str::from_utf8(args.get(1)).ok();
     let host = host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace));
     let host = host.ok_or(Error::fixed("ERR Invalid master host"))?;
-    if source.is_some_and(|one| one.is_followed() && one.host == host && one.port == port) {
+    if source.is_some_and(|one| one.is_active() && one.host == host && one.port == port) {
         return Ok(Reply::Simple("OK Already connected to specified master"));
     }
     let keyspaces = std::iter::once(&*context.keyspace).chain(&*context.others);
     let databases = keyspaces.flat_map(Keyspace::databases);
     let keys: usize = databases.map(|database| database.len()).sum();
-    let is_asked_again = context
+    let is_confirmed = context
         .latest_catalog()
-        .asked_to_follow()
-        .is_some_and(|asked| {
-            (asked.0, asked.1) == (host, port) && context.now_ms < asked.2 + ASKED_AGAIN_MS
+        .unconfirmed_source()
+        .is_some_and(|request| {
+            (request.0, request.1) == (host, port) && context.now_ms < request.2 + CONFIRM_WINDOW_MS
         });
-    if keys > 0 && !is_asked_again {
-        context.change_catalog(Change::ask_to_follow(host, port, context.now_ms))?;
+    if keys > 0 && !is_confirmed {
+        context.change_catalog(Change::set_unconfirmed_source(host, port, context.now_ms))?;
         return Err(Error::new(format!(
             "ERR this would replace the {keys} existing keys with the dataset of {host}:{port}: repeat the \
              command within a minute to confirm"
         )));
     }
     // Positions of the log are unlike each other.
-    context.change_catalog(Change::follow(host, port, context.version))?;
+    context.change_catalog(Change::set_source(host, port, context.version))?;
     Ok(Reply::Ok)
 }
 
 /// Answers how many commands failed, and the first such error. From cluster version 2 on also the catalog's row of
 /// dropped writes, if there is one.
-fn step(
+fn apply_batch(
     context: &mut Context<'_>,
     args: Args<'_>,
     mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Outcome<'static> {
     let source = context.latest_catalog().source().filter(|source| {
         let number = parse_int(args.get(1)).map(|number| number as u64);
-        source.is_followed()
+        source.is_active()
             && Some(source.number) == number
-            && source.reached.to_string().as_bytes() == args.get(2)
+            && source.position.to_string().as_bytes() == args.get(2)
     });
     let Some(source) = source else {
         return Err(Error::new(format!(
             "{OVERTAKEN} the cluster's replication offset has changed"
         )));
     };
-    let reached = Reached::read(args.get(3));
-    let reached = reached.ok_or(Error::fixed("ERR invalid replication offset of the source"))?;
+    let position = SourcePosition::read(args.get(3));
+    let position = position.ok_or(Error::fixed("ERR invalid replication offset of the source"))?;
     let counts = context.since(version::SECOND);
-    let begins_full_sync = reached.phase == Phase::Loading && reached != source.reached;
-    let (mut dropped, offset) = match counts && begins_full_sync {
+    let starts_full_sync = position.phase == Phase::Loading && position != source.position;
+    let (mut dropped, offset) = match counts && starts_full_sync {
         true => (Some(Dropped::default()), 0),
-        false => (source.dropped.clone(), source.reached.offset),
+        false => (source.dropped.clone(), source.position.offset),
     };
     let mut count = |reason: &str, writes: u64| {
         if let Some(dropped) = &mut dropped {
@@ -237,7 +237,7 @@ fn step(
     };
     let (mut failed, mut first, mut spans) = (0, None, Vec::new());
     let now_ms = context.now_ms;
-    context.keys_ms = 0;
+    context.expiry_cutoff_ms = 0;
     for command in args.iter_from(4) {
         let Some((spec, db, args)) = queued_command(command, &mut spans) else {
             return Err(Error::fixed("ERR malformed command from the source"));
@@ -248,7 +248,7 @@ fn step(
             continue;
         }
         // Clients would never see the keys: an eventual database is not in the log.
-        let has_database = || !spec.publishes() && !is_of_no_database(spec);
+        let has_database = || !spec.publishes() && !is_db_independent(spec);
         if counts && context.latest_catalog().is_eventual(db.into()) && has_database() {
             count(&format!("database {db} is eventual here"), 1);
             continue;
@@ -264,8 +264,8 @@ fn step(
             count(&format!("'{}' failed with {code}", spec.name), 1);
         }
     }
-    (context.now_ms, context.keys_ms) = (now_ms, now_ms);
-    let mut change = Change::reach(&reached);
+    (context.now_ms, context.expiry_cutoff_ms) = (now_ms, now_ms);
+    let mut change = Change::set_source_position(&position);
     let mut reply = vec![
         Reply::Int(failed),
         first.map_or(Reply::Null, Reply::bulk_owned),

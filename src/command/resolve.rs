@@ -92,14 +92,14 @@ fn unknown(args: Args<'_>) -> Error {
     }
     let name = echo(args.at(0).unwrap_or_default(), ECHO_BYTES);
     let mut text = format!("ERR unknown command '{name}', with args beginning with: ");
-    let begin = text.len();
+    let start = text.len();
     for at in 1..args.len() {
-        let room = ECHO_BYTES.saturating_sub(text.len() - begin);
-        if room == 0 {
+        let remaining = ECHO_BYTES.saturating_sub(text.len() - start);
+        if remaining == 0 {
             break;
         }
-        let arg = secret::shown(args.get(0), args, at);
-        text.push_str(&format!("'{}' ", echo(arg, room)));
+        let arg = secret::redacted_arg(args.get(0), args, at);
+        text.push_str(&format!("'{}' ", echo(arg, remaining)));
     }
     Error::new(text)
 }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_and_subcommands() {
+    fn resolve_finds_commands_and_reports_errors() {
         for (line, expected) in [
             ("GET k", Ok("get")),
             ("config GET port", Ok("config|get")),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn full_names() {
+    fn by_full_name_finds_subcommands_ignoring_case() {
         assert_eq!(by_full_name(b"Config|GET").unwrap().name, "config|get");
         assert_eq!(by_full_name(b"get").unwrap().name, "get");
         assert!(by_full_name(b"get|x").is_none() && by_full_name(b"x|y").is_none());

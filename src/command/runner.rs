@@ -12,7 +12,7 @@ use super::context::Context;
 use super::families::pubsub::Fanout;
 use super::nested::run_nested;
 use super::permission::Denied;
-use super::script_calls::Inner;
+use super::script_calls::RunNested;
 use super::script_data::limit_reply;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
@@ -20,14 +20,14 @@ use super::transaction::{EXEC, run_transaction};
 use super::{eval, replicaof};
 
 /// Where a change was made: its place in the log ([`Context::version`]), and the shard whose keyspace it is in.
-pub type At = (u64, usize);
+pub type ChangeOrigin = (u64, usize);
 
 /// Who hears what commands do: nothing, unless it asks.
 pub trait Listener {
     /// The events that it wants to hear of. Asked before each command, so it is to be cheap. What may be
     /// asked for, and what it means, stands in `keyspace/change_sink.rs`.
     #[inline]
-    fn asked(&self) -> Events {
+    fn wanted_events(&self) -> Events {
         Events::NONE
     }
 
@@ -45,18 +45,18 @@ pub trait Listener {
     fn crosses_slots(&mut self) {}
 
     /// Takes what a command changed, in order. Called only where there is something.
-    fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         let _ = (at, spec, args, changes);
     }
 
     /// Begins to time a command that runs inside another one: Redis counts each by itself.
-    fn begin(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+    fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         let _ = (spec, args);
         Timing::NONE
     }
 
     /// A command that runs inside another one has answered.
-    fn ended(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
+    fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
         let _ = (spec, args, timing, reply);
     }
 
@@ -69,7 +69,7 @@ pub trait Listener {
 /// Nobody listens.
 impl Listener for () {}
 
-/// Runs a command and lets `answer` see its reply, which may borrow from the keyspace; then tells
+/// Runs a command and lets `on_reply` see its reply, which may borrow from the keyspace; then tells
 /// `listener` what changed.
 #[inline]
 pub fn run<L: Listener>(
@@ -77,21 +77,21 @@ pub fn run<L: Listener>(
     context: &mut Context<'_>,
     args: Args<'_>,
     listener: &mut L,
-    answer: impl FnOnce(&mut L, &Reply<'_>),
+    on_reply: impl FnOnce(&mut L, &Reply<'_>),
 ) {
-    context.sink.ask(listener.asked());
-    let aside = SideEffects::asked_for(spec, context, args);
+    context.sink.set_filter(listener.wanted_events());
+    let effects = SideEffects::if_enabled(spec, context, args);
     let reply = call(spec, context, args, listener).unwrap_or_else(Reply::Error);
-    answer(listener, &reply);
-    match aside {
+    on_reply(listener, &reply);
+    match effects {
         None => drop(reply),
-        Some(mut aside) => {
-            aside.hear(spec, &reply);
+        Some(mut effects) => {
+            effects.record_reply(spec, &reply);
             drop(reply);
-            aside.note(spec, context, args);
+            effects.finish(spec, context, args);
         }
     }
-    tell(spec, context, args, listener);
+    report_changes(spec, context, args, listener);
 }
 
 /// As [`run`], for a reply that is wanted later.
@@ -101,19 +101,19 @@ pub fn run_owned<L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) -> Reply<'static> {
-    context.sink.ask(listener.asked());
-    let aside = SideEffects::asked_for(spec, context, args);
+    context.sink.set_filter(listener.wanted_events());
+    let effects = SideEffects::if_enabled(spec, context, args);
     let bytes_max = context.reply_bytes_max;
     let reply = call(spec, context, args, listener).unwrap_or_else(Reply::Error);
     let reply = match bytes_max {
         Some(limit) => limit_reply(spec, reply, limit).into_owned(),
         None => reply.into_owned(),
     };
-    if let Some(mut aside) = aside {
-        aside.hear(spec, &reply);
-        aside.note(spec, context, args);
+    if let Some(mut effects) = effects {
+        effects.record_reply(spec, &reply);
+        effects.finish(spec, context, args);
     }
-    tell(spec, context, args, listener);
+    report_changes(spec, context, args, listener);
     reply
 }
 
@@ -125,7 +125,7 @@ pub fn run_queued<L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) -> Reply<'static> {
-    Inside(listener).run(context, spec, db, args)
+    NestedRunner(listener).run(context, spec, db, args)
 }
 
 /// Runs a command that changes nothing, so that there is nothing to tell.
@@ -142,7 +142,7 @@ fn call<'k, L: Listener>(
     listener: &mut L,
 ) -> Outcome<'k> {
     if context.database().records_accesses() {
-        note_reads(spec, context, args);
+        record_reads(spec, context, args);
     }
     match spec.handler {
         Some(handler) => handler(context, args),
@@ -152,21 +152,23 @@ fn call<'k, L: Listener>(
 
 /// Notes that a read touches its keys, for an eviction policy. Writes note it by themselves.
 #[cold]
-fn note_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
-    if !spec.flags.has(Flags::READONLY) || UNTOUCHING.contains(&spec.name) {
+fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
+    if !spec.flags.has(Flags::READONLY) || NO_TOUCH.contains(&spec.name) {
         return;
     }
     let (now_ms, db) = (context.now_ms, context.db);
     let database = context.keyspace.db_mut(db);
     spec.each_key(args, |at| database.touch(args.get(at), now_ms));
-    if context.sink.reads.are_wanted {
+    if context.sink.reads.is_enabled {
         let (reads, rng) = (&mut context.sink.reads, &mut context.rng);
-        spec.each_key(args, |at| reads.note(db as u8, args.get(at), rng.number()));
+        spec.each_key(args, |at| {
+            reads.record(db as u8, args.get(at), rng.number())
+        });
     }
 }
 
 /// Reads that say something of a key and do not use it, as in Redis.
-const UNTOUCHING: [&str; 12] = [
+const NO_TOUCH: [&str; 12] = [
     "exists",
     "expiretime",
     "memory|usage",
@@ -182,7 +184,12 @@ const UNTOUCHING: [&str; 12] = [
 ];
 
 #[inline]
-fn tell<L: Listener>(spec: &Spec, context: &mut Context<'_>, args: Args<'_>, listener: &mut L) {
+fn report_changes<L: Listener>(
+    spec: &Spec,
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    listener: &mut L,
+) {
     if !context.sink.is_empty() {
         let at = (context.version, context.shard);
         listener.changed(at, spec, args, context.sink.take());
@@ -198,25 +205,25 @@ fn run_outer<L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) -> Outcome<'static> {
-    let mut inside = Inside(listener);
+    let mut nested = NestedRunner(listener);
     match spec.group {
         _ if spec.id == EXEC => Ok(run_transaction(context, args, |context, spec, db, args| {
-            inside.run(context, spec, db, args)
+            nested.run(context, spec, db, args)
         })),
-        _ if replicaof::is_following(spec) => {
+        _ if replicaof::is_replicaof_command(spec) => {
             replicaof::run(spec, context, args, |context, spec, db, args| {
-                inside.run(context, spec, db, args)
+                nested.run(context, spec, db, args)
             })
         }
-        Group::Scripting => eval::run(spec, context, args, &mut inside),
+        Group::Scripting => eval::run(spec, context, args, &mut nested),
         _ => Err(Error::fixed("ERR this command does not act on keys")),
     }
 }
 
 /// Runs commands inside another one, whose listener hears of them.
-struct Inside<'l, L>(&'l mut L);
+struct NestedRunner<'l, L>(&'l mut L);
 
-impl<L: Listener> Inner for Inside<'_, L> {
+impl<L: Listener> RunNested for NestedRunner<'_, L> {
     fn run(
         &mut self,
         context: &mut Context<'_>,
@@ -224,14 +231,14 @@ impl<L: Listener> Inner for Inside<'_, L> {
         db: u8,
         args: Args<'_>,
     ) -> Reply<'static> {
-        let timing = self.0.begin(spec, args);
+        let timing = self.0.start_nested(spec, args);
         let reply = run_nested(context, spec, db, args, self.0);
-        self.0.ended(spec, args, timing, &reply);
+        self.0.finish_nested(spec, args, timing, &reply);
         reply
     }
 
     fn changed(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>) {
-        tell(spec, context, args, self.0);
+        report_changes(spec, context, args, self.0);
     }
 
     fn listener(&mut self) -> &mut dyn Listener {

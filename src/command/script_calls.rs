@@ -9,7 +9,6 @@ use crate::lua::Server;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::slot::{Placement, slot_of};
 
-use super::census::{Census, Tally};
 use super::context::Context;
 use super::eventual::refused_by_eventual;
 use super::families::pubsub::{Fanout, SPUBLISH};
@@ -21,12 +20,13 @@ use super::resolve::resolve;
 use super::runner::Listener;
 use super::script_cost::Sizes;
 use super::script_data::Growth;
-use super::spec::{Flags, Outcome, Reach, Route, Spec};
+use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
+use super::subscriber_counts::{CountKind, SubscriberCounts};
 use super::table::by_name;
-use super::transaction::each_place;
+use super::transaction::each_db_key;
 
 /// What a script has at hand besides its context.
-pub(super) trait Inner {
+pub(super) trait RunNested {
     /// Runs a command inside the one that has the context.
     fn run(
         &mut self,
@@ -44,7 +44,7 @@ pub(super) trait Inner {
 }
 
 /// Which keys a script may touch.
-pub(super) enum Allowed<'a> {
+pub(super) enum AllowedKeys<'a> {
     /// Any. These are the declared ones.
     All(&'a [&'a [u8]]),
     /// Those of these slots, and no command on more.
@@ -53,46 +53,46 @@ pub(super) enum Allowed<'a> {
     Named(u8, &'a [&'a [u8]]),
 }
 
-impl<'a> Allowed<'a> {
+impl<'a> AllowedKeys<'a> {
     /// What the catalog says of a script that names `keys`, and what is at hand for it.
-    pub fn of(catalog: &Catalog, context: &Context<'_>, keys: &'a [&'a [u8]]) -> Allowed<'a> {
+    pub fn of(catalog: &Catalog, context: &Context<'_>, keys: &'a [&'a [u8]]) -> AllowedKeys<'a> {
         // A confined script has no other shard at hand. Its proof says that it needs none.
-        let is_alone = context.others.is_empty() && context.shards > 1;
+        let is_confined = context.others.is_empty() && context.shards > 1;
         if catalog.is_eventual(context.db) {
-            return Allowed::Named(context.db as u8, keys);
+            return AllowedKeys::Named(context.db as u8, keys);
         }
         match catalog.undeclared_keys() {
-            Undeclared::All if !is_alone => Allowed::All(keys),
+            Undeclared::All if !is_confined => AllowedKeys::All(keys),
             Undeclared::All | Undeclared::Slot => {
-                Allowed::Slots(keys.iter().map(|key| slot_of(key)).collect())
+                AllowedKeys::Slots(keys.iter().map(|key| slot_of(key)).collect())
             }
-            Undeclared::None => Allowed::Named(context.db as u8, keys),
+            Undeclared::None => AllowedKeys::Named(context.db as u8, keys),
         }
     }
 
     fn has(&self, db: u8, key: &[u8]) -> bool {
         match self {
-            Allowed::All(_) => true,
-            Allowed::Slots(slots) => slots.contains(&slot_of(key)),
-            Allowed::Named(of, keys) => *of == db && keys.contains(&key),
+            AllowedKeys::All(_) => true,
+            AllowedKeys::Slots(slots) => slots.contains(&slot_of(key)),
+            AllowedKeys::Named(of, keys) => *of == db && keys.contains(&key),
         }
     }
 
     /// Whether a command may run that touches keys besides those it names.
-    fn has_reach(&self, reach: Reach) -> bool {
+    fn allows_scope(&self, scope: KeyScope) -> bool {
         match self {
-            Allowed::All(_) => true,
-            Allowed::Slots(_) => reach <= Reach::Slot,
-            Allowed::Named(..) => reach == Reach::Named,
+            AllowedKeys::All(_) => true,
+            AllowedKeys::Slots(_) => scope <= KeyScope::Slot,
+            AllowedKeys::Named(..) => scope == KeyScope::Named,
         }
     }
 }
 
 /// The server as a script sees it.
-pub(super) struct Calls<'s, 'c> {
+pub(super) struct ScriptCalls<'s, 'c> {
     context: &'s mut Context<'c>,
-    inner: &'s mut dyn Inner,
-    allowed: Allowed<'s>,
+    runner: &'s mut dyn RunNested,
+    allowed: AllowedKeys<'s>,
     no_writes: bool,
     /// It may call what takes memory though that is full.
     may_grow: bool,
@@ -104,32 +104,32 @@ pub(super) struct Calls<'s, 'c> {
     /// Of the `EVAL` or `FCALL`.
     args: Args<'s>,
     /// Read on first use.
-    census: Option<Census<'s>>,
-    /// See [`Calls::note_other_slots`].
+    subscriber_counts: Option<SubscriberCounts<'s>>,
+    /// See [`ScriptCalls::report_cross_slot`].
     watches_slots: bool,
 }
 
-impl<'s, 'c> Calls<'s, 'c> {
+impl<'s, 'c> ScriptCalls<'s, 'c> {
     pub fn new(
         context: &'s mut Context<'c>,
-        inner: &'s mut dyn Inner,
+        runner: &'s mut dyn RunNested,
         args: Args<'s>,
-        allowed: Allowed<'s>,
+        allowed: AllowedKeys<'s>,
         no_writes: bool,
         allows_full_memory: bool,
-    ) -> Calls<'s, 'c> {
-        Calls {
+    ) -> ScriptCalls<'s, 'c> {
+        ScriptCalls {
             db: context.db as u8,
-            watches_slots: context.publishes,
+            watches_slots: context.is_origin,
             may_grow: allows_full_memory || !context.is_memory_full,
             context,
-            inner,
+            runner,
             allowed,
             no_writes,
             work: 0,
             growth: Growth::new(None),
             args,
-            census: None,
+            subscriber_counts: None,
         }
     }
 
@@ -148,7 +148,7 @@ impl<'s, 'c> Calls<'s, 'c> {
         if let Some(user) = self.context.user.clone()
             && let Err(denied) = permits(&user, spec, args)
         {
-            self.inner.listener().denied(&user, denied, spec, args);
+            self.runner.listener().denied(&user, denied, spec, args);
             return Err(denied.error_in_script(&user, spec));
         }
         if self.no_writes && spec.flags.has(Flags::WRITE) {
@@ -157,7 +157,7 @@ impl<'s, 'c> Calls<'s, 'c> {
         let is_eventual = self.context.catalog.is_eventual(self.db.into());
         if spec.writes()
             && !is_eventual
-            && self.context.latest_catalog().follows()
+            && self.context.latest_catalog().has_active_source()
             && !self.context.is_from_source()
         {
             return Err(READ_ONLY);
@@ -174,8 +174,8 @@ impl<'s, 'c> Calls<'s, 'c> {
         // One that has begun to write is not stopped halfway.
         self.may_grow |= spec.flags.has(Flags::WRITE);
         match self.allowed {
-            Allowed::All(declared) => self.note_other_slots(declared, spec, args),
-            _ => self.look_at_keys(spec, args)?,
+            AllowedKeys::All(declared) => self.report_cross_slot(declared, spec, args),
+            _ => self.check_keys(spec, args)?,
         }
         let (context, db) = (&*self.context, self.db);
         // Flagged as fast in Redis, though they may hash a whole value.
@@ -186,10 +186,10 @@ impl<'s, 'c> Calls<'s, 'c> {
             (false, false) => Sizes { context, db }.work_before(spec, args),
         };
         let charge = self.growth.before(&Sizes { context, db }, spec, args)?;
-        self.inner.listener().script_calls(db, spec, args);
+        self.runner.listener().script_calls(db, spec, args);
         (self.context.in_script, self.context.sink.scanned) = (true, 0);
         self.context.reply_bytes_max = self.growth.limit();
-        let reply = self.inner.run(self.context, spec, db, args);
+        let reply = self.runner.run(self.context, spec, db, args);
         (self.context.in_script, self.context.reply_bytes_max) = (false, None);
         let context = &*self.context;
         let sizes = Sizes { context, db };
@@ -215,7 +215,7 @@ impl<'s, 'c> Calls<'s, 'c> {
         }
     }
 
-    /// Runs `act` where a key lies that the outer command, `spec`, looks at or changes by itself.
+    /// Runs `action` where a key lies that the outer command, `spec`, looks at or changes by itself.
     ///
     /// # Errors
     /// It may not touch the key, or not change it.
@@ -224,7 +224,7 @@ impl<'s, 'c> Calls<'s, 'c> {
         (spec, args): (&Spec, Args<'_>),
         key: &[u8],
         writes: bool,
-        act: impl FnOnce(&mut Context<'_>) -> R,
+        action: impl FnOnce(&mut Context<'_>) -> R,
     ) -> Result<R, Error> {
         // Who changes a state sees it.
         let may_touch = |user: &User| {
@@ -247,22 +247,22 @@ impl<'s, 'c> Calls<'s, 'c> {
             }
         }
         if !self.allowed.has(self.db, key) {
-            let shown = String::from_utf8_lossy(key);
-            return Err(self.not_declared(&format!("the key '{shown}'")));
+            let name = String::from_utf8_lossy(key);
+            return Err(self.not_declared(&format!("the key '{name}'")));
         }
-        if matches!(self.allowed, Allowed::All(_)) && std::mem::take(&mut self.watches_slots) {
-            self.inner.listener().crosses_slots();
+        if matches!(self.allowed, AllowedKeys::All(_)) && std::mem::take(&mut self.watches_slots) {
+            self.runner.listener().crosses_slots();
         }
         let db = usize::from(self.db);
         // Whatever the application does, every keyspace is in its place again behind it.
-        let ran = self.context.at(key, |context| {
+        let result = self.context.on_shard_of(key, |context| {
             let selected = std::mem::replace(&mut context.db, db);
-            let ran = catch_unwind(AssertUnwindSafe(|| act(context)));
+            let result = catch_unwind(AssertUnwindSafe(|| action(context)));
             context.db = selected;
-            ran
+            result
         });
-        self.inner.changed(self.context, spec, args);
-        ran.or_else(|panic| resume_unwind(panic))
+        self.runner.changed(self.context, spec, args);
+        result.or_else(|panic| resume_unwind(panic))
     }
 
     /// # Errors
@@ -271,7 +271,7 @@ impl<'s, 'c> Calls<'s, 'c> {
         if self.no_writes {
             return Err(NO_WRITES);
         }
-        match self.context.latest_catalog().follows() {
+        match self.context.latest_catalog().has_active_source() {
             true => Err(READ_ONLY),
             false => Ok(()),
         }
@@ -279,35 +279,35 @@ impl<'s, 'c> Calls<'s, 'c> {
 
     /// Reports a call that a partitioned cluster would refuse: once for a script, on its client's node.
     #[inline]
-    fn note_other_slots(&mut self, declared: &[&[u8]], spec: &Spec, args: Args<'_>) {
+    fn report_cross_slot(&mut self, declared: &[&[u8]], spec: &Spec, args: Args<'_>) {
         let is_declared = || spec.is_single_key() && declared.first() == Some(&args.get(1));
         if !self.watches_slots || is_declared() {
             return;
         }
-        let own = declared.first().map(|key| Placement::Slot(slot_of(key)));
+        let home_slot = declared.first().map(|key| Placement::Slot(slot_of(key)));
         let is_confined = match placement(spec, args) {
             Placement::Anywhere => matches!(spec.route, Route::Read | Route::Write),
-            called => Some(called) == own,
+            called => Some(called) == home_slot,
         };
         if !is_confined {
             self.watches_slots = false;
-            self.inner.listener().crosses_slots();
+            self.runner.listener().crosses_slots();
         }
     }
 
     /// # Errors
     /// Where a command would touch a key that the script may not.
-    fn look_at_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+    fn check_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let mut undeclared = None;
         let catalog = self.context.latest_catalog();
-        let reach = each_place(catalog, spec, self.db, args, &mut |db, key| {
+        let scope = each_db_key(catalog, spec, self.db, args, &mut |db, key| {
             if !self.allowed.has(db, key) {
                 undeclared.get_or_insert_with(|| String::from_utf8_lossy(key).into_owned());
             }
         });
         let what = match undeclared {
             Some(key) => format!("the key '{key}'"),
-            None if !self.allowed.has_reach(reach) => "keys".to_string(),
+            None if !self.allowed.allows_scope(scope) => "keys".to_string(),
             None => return Ok(()),
         };
         Err(self.not_declared(&what))
@@ -316,7 +316,7 @@ impl<'s, 'c> Calls<'s, 'c> {
     fn not_declared(&self, what: &str) -> Error {
         let is_partitioned = self.context.catalog.is_partitioned();
         Error::new(match self.allowed {
-            Allowed::Slots(_) if is_partitioned => format!(
+            AllowedKeys::Slots(_) if is_partitioned => format!(
                 "ERR Script attempted to access {what} outside the slot of its declared keys"
             ),
             _ => format!(
@@ -327,23 +327,23 @@ impl<'s, 'c> Calls<'s, 'c> {
     }
 
     fn run_without_keys(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
-        let timing = self.inner.listener().begin(spec, args);
-        let reply = self.answer(spec, args)?;
-        let listener = self.inner.listener();
+        let timing = self.runner.listener().start_nested(spec, args);
+        let reply = self.keyless_reply(spec, args)?;
+        let listener = self.runner.listener();
         listener.script_calls(self.db, spec, args);
-        listener.ended(spec, args, timing, &reply);
+        listener.finish_nested(spec, args, timing, &reply);
         Ok(reply)
     }
 
     /// The sum of these tallies for a channel, by the census of the script.
-    fn subscribers(&mut self, channel: &[u8], tallies: &[Tally]) -> i64 {
-        let Some(bytes) = self.context.census else {
+    fn subscribers(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
+        let Some(bytes) = self.context.subscriber_counts else {
             return 1;
         };
-        let census = self
-            .census
-            .get_or_insert_with(|| Census::read(bytes, self.args));
-        census.subscribers(channel, tallies)
+        let counts = self
+            .subscriber_counts
+            .get_or_insert_with(|| SubscriberCounts::read(bytes, self.args));
+        counts.subscribers(channel, kinds)
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
@@ -351,32 +351,36 @@ impl<'s, 'c> Calls<'s, 'c> {
             return Err(NO_WRITES);
         }
         // A script that was logged just before its database became eventual runs on every replica.
-        let is_origin = self.context.publishes;
+        let is_origin = self.context.is_origin;
         let fanout = match self.context.catalog.is_eventual(self.db.into()) {
             true => is_origin.then_some(Fanout::Cluster),
             false => Some(Fanout::Replica { is_origin }),
         };
         if let Some(fanout) = fanout {
-            self.inner.listener().publish(spec, args, fanout);
+            self.runner.listener().publish(spec, args, fanout);
         }
-        let tallies: &[Tally] = match spec.id {
-            SPUBLISH => &[Tally::Shard],
-            _ => &[Tally::Channel, Tally::Pattern],
+        let kinds: &[CountKind] = match spec.id {
+            SPUBLISH => &[CountKind::Shard],
+            _ => &[CountKind::Channel, CountKind::Pattern],
         };
-        Ok(Reply::Int(self.subscribers(args.get(1), tallies)))
+        Ok(Reply::Int(self.subscribers(args.get(1), kinds)))
     }
 
     /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
-    fn count_subscribers(&mut self, args: Args<'_>, tally: Tally) -> Reply<'static> {
+    fn count_subscribers(&mut self, args: Args<'_>, kind: CountKind) -> Reply<'static> {
         let pairs = args.iter_from(2).flat_map(|channel| {
-            let count = self.subscribers(channel, &[tally]);
+            let count = self.subscribers(channel, &[kind]);
             [Reply::bulk_owned(channel), Reply::Int(count)]
         });
         Reply::Array(pairs.collect())
     }
 
     /// The commands that are not on keys, as far as every replica answers alike.
-    fn answer(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<Reply<'static>, Error> {
+    fn keyless_reply(
+        &mut self,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> Result<Reply<'static>, Error> {
         Ok(match spec.name {
             "ping" if args.len() > 2 => return Err(WRONG_ARITY),
             "ping" => match args.at(1) {
@@ -389,7 +393,7 @@ impl<'s, 'c> Calls<'s, 'c> {
                 if !(0..DATABASES as i64).contains(&db) {
                     return Err(Error::fixed("ERR DB index is out of range"));
                 }
-                self.context.refuse_other_kind(db as usize)?;
+                self.context.check_same_db_kind(db as usize)?;
                 self.db = db as u8;
                 Reply::Ok
             }
@@ -403,8 +407,8 @@ impl<'s, 'c> Calls<'s, 'c> {
             }
             _ if !self.context.since(version::SECOND) => return Err(NOT_ALLOWED),
             "publish" | "spublish" => self.publish(spec, args)?,
-            "pubsub|numsub" => self.count_subscribers(args, Tally::Channel),
-            "pubsub|shardnumsub" => self.count_subscribers(args, Tally::Shard),
+            "pubsub|numsub" => self.count_subscribers(args, CountKind::Channel),
+            "pubsub|shardnumsub" => self.count_subscribers(args, CountKind::Shard),
             "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
             // They do not block in a script, and who has acknowledged what differs from node to node.
             "wait" => check_wait(args).map(|()| Reply::Int(0))?,
@@ -428,7 +432,7 @@ const NOT_ALLOWED: Error = Error::fixed("ERR This Redis command is not allowed f
 const WRONG_ARITY: Error =
     Error::fixed("ERR Wrong number of args calling Redis command from script");
 
-impl Server for Calls<'_, '_> {
+impl Server for ScriptCalls<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static> {
         let before = self.context.resp3;
         self.context.resp3 = protocol == Protocol::Resp3;

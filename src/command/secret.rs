@@ -7,26 +7,26 @@ use crate::resp::Args;
 pub const REDACTED: &[u8] = b"(redacted)";
 
 /// Commands with secrets, which may stand inside another one.
-const SECRETIVE: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
+const SENSITIVE: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
 
 /// Argument `at`, or [`REDACTED`] where it holds a secret, by the list of Redis: of `AUTH`, `HELLO`,
 /// `MIGRATE`, `CONFIG SET`, and of `ACL` what names a user. `name` is the command's, in any case; that of a
 /// subcommand is its container's.
-pub fn shown<'a>(name: &[u8], args: Args<'a>, at: usize) -> &'a [u8] {
+pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, at: usize) -> &'a [u8] {
     let is = |command: &[u8]| name.eq_ignore_ascii_case(command);
     if is(b"with") || (is(b"acl") && args.is(1, "dryrun")) {
-        let is_secretive = |at: &usize| SECRETIVE.iter().any(|name| args.is(*at, name));
-        return match (1..at).find(is_secretive) {
-            Some(inner) => shown(args.get(inner), args.skip(inner), at - inner),
+        let is_sensitive = |at: &usize| SENSITIVE.iter().any(|name| args.is(*at, name));
+        return match (1..at).find(is_sensitive) {
+            Some(inner) => redacted_arg(args.get(inner), args.skip(inner), at - inner),
             None => args.get(at),
         };
     }
-    let behind = |distance: usize, word: &str| at > distance && args.is(at - distance, word);
+    let is_after = |distance: usize, word: &str| at > distance && args.is(at - distance, word);
     let is_secret = if is(b"auth") {
         at > 0
     } else if is(b"hello") || is(b"migrate") {
         // `AUTH name password`, `AUTH password`, `AUTH2 name password`.
-        (1..=2).any(|distance| behind(distance, "auth") || behind(distance, "auth2"))
+        (1..=2).any(|distance| is_after(distance, "auth") || is_after(distance, "auth2"))
     } else if is(b"acl") {
         let names_users = ["setuser", "getuser", "deluser"];
         at > 1 && names_users.iter().any(|sub| args.is(1, sub))
@@ -72,7 +72,7 @@ mod tests {
                 let name = args.get(0);
                 let words = (0..args.len()).map(|at| match at {
                     0 => name,
-                    _ => shown(name, args, at),
+                    _ => redacted_arg(name, args, at),
                 });
                 let text = words.map(String::from_utf8_lossy).collect::<Vec<_>>();
                 text.join(" ").replace("(redacted)", "*")

@@ -3,7 +3,7 @@
 use crate::catalog::version;
 use crate::resp::{Args, Error, Reply};
 
-use super::blocking::Waits;
+use super::blocking::BlockingSpec;
 use super::context::Context;
 
 /// What a handler answers: a reply that may borrow from the keyspace, or the command's own error.
@@ -71,13 +71,13 @@ pub enum Keys {
         from: usize,
     },
     /// As the function says: it appends the positions of the keys, and answers what else there is.
-    Custom(fn(Args<'_>, &mut Vec<usize>) -> Reach),
+    Custom(fn(Args<'_>, &mut Vec<usize>) -> KeyScope),
 }
 
 /// Which keys a request may touch besides those among its arguments: some commands name keys only
 /// while they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reach {
+pub enum KeyScope {
     /// None.
     Named,
     /// Others of the same slots.
@@ -147,7 +147,7 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
     /// None of Redis': a number behind the key says how much there is to do.
-    pub const BY_NUMBER: Flags = Flags(1 << 31);
+    pub const VARIABLE_COST: Flags = Flags(1 << 31);
 
     /// Names of Redis' flags in the order of the bits, as `COMMAND INFO` gives them.
     pub const NAMES: [&'static str; 19] = [
@@ -252,7 +252,7 @@ impl Category {
 }
 
 /// Commands that take entries of a stream for a group, or move it: as in Redis nobody is told of that.
-const TAKING: &[&str] = &[
+const STREAM_CONSUMING: &[&str] = &[
     "xack",
     "xackdel",
     "xautoclaim",
@@ -262,7 +262,7 @@ const TAKING: &[&str] = &[
 ];
 
 /// Commands on a stream of which somebody hears who waits for it.
-const ADDING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", "xnack"];
+const STREAM_UNBLOCKING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", "xnack"];
 
 /// What a command is.
 #[derive(Debug)]
@@ -281,7 +281,7 @@ pub struct Spec {
     /// `None` for what the node answers itself.
     pub handler: Option<Handler>,
     /// How its requests wait where there is nothing for them, see `blocking.rs`.
-    pub waits: Option<&'static Waits>,
+    pub waits: Option<&'static BlockingSpec>,
     pub since: &'static str,
     /// The cluster's version from which on it exists, see `catalog`.
     pub version: u16,
@@ -336,7 +336,7 @@ impl Spec {
 
     /// Calls `each` with the position of every key, in order, and answers which others the command
     /// may touch. Fewer where the arguments are not what the command wants: its handler will say so.
-    pub fn each_key(&self, args: Args<'_>, mut each: impl FnMut(usize)) -> Reach {
+    pub fn each_key(&self, args: Args<'_>, mut each: impl FnMut(usize)) -> KeyScope {
         match self.keys {
             Keys::None => {}
             Keys::Range { first, last, step } => {
@@ -373,12 +373,12 @@ impl Spec {
             }
             Keys::Custom(positions) => {
                 let mut found = Vec::new();
-                let reach = positions(args, &mut found);
+                let scope = positions(args, &mut found);
                 found.into_iter().for_each(each);
-                return reach;
+                return scope;
             }
         }
-        Reach::Named
+        KeyScope::Named
     }
 
     /// Whether this request waits if there is nothing for it.
@@ -412,7 +412,7 @@ impl Spec {
     pub fn is_short(&self, args: Args<'_>, bytes_max: usize) -> bool {
         (self.flags.has(Flags::FAST) || self.complexity == "O(1)")
             && args.extent() < bytes_max
-            && !(self.flags.has(Flags::BY_NUMBER) && args.len() > 2)
+            && !(self.flags.has(Flags::VARIABLE_COST) && args.len() > 2)
     }
 
     /// Whether it may change something. A command that runs scripts has no [`Flags::WRITE`], as in Redis.
@@ -422,8 +422,8 @@ impl Spec {
     }
 
     /// Whether it takes entries of a stream for a group, or moves that.
-    pub fn is_taking(&self) -> bool {
-        TAKING.contains(&self.name)
+    pub fn consumes_stream(&self) -> bool {
+        STREAM_CONSUMING.contains(&self.name)
     }
 
     /// Whether what it changes may serve somebody who waits: no value of these other groups does. They may still
@@ -433,7 +433,7 @@ impl Spec {
         match self.group {
             String | Hash | Set | Bitmap | HyperLogLog => false,
             // As in Redis, what brings an entry, and what takes a group away.
-            Group::Stream => ADDING.contains(&self.name),
+            Group::Stream => STREAM_UNBLOCKING.contains(&self.name),
             _ => self.writes(),
         }
     }

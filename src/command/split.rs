@@ -2,7 +2,7 @@
 
 use crate::resp::Args;
 
-use super::replicaof::is_following;
+use super::replicaof::is_replicaof_command;
 use super::spec::{Group, Route, Spec};
 use super::transaction::EXEC;
 
@@ -36,7 +36,7 @@ impl Split {
     pub fn is_independent(spec: &Spec) -> bool {
         matches!(spec.route, Route::Read | Route::Write)
             && spec.id != EXEC
-            && !is_following(spec)
+            && !is_replicaof_command(spec)
             && spec.group != Group::Scripting
     }
 

@@ -34,7 +34,7 @@ use super::families::{
 };
 use super::rename::{Names, names};
 use super::spec::Spec;
-use super::{custom, levels, partition, replicaof, transaction, user_change};
+use super::{custom, group_split, levels, replicaof, transaction, user_change};
 
 pub(super) const FAMILIES: &[&[Spec]] = &[
     string::SPECS,
@@ -54,7 +54,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     server::SPECS,
     diagnostics::SPECS,
     cluster::SPECS,
-    partition::SPECS,
+    group_split::SPECS,
     super::handover::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
@@ -69,7 +69,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
 const SHORT_MAX: usize = 16;
 
 /// Places of the fast look-up: a power of two well above the number of commands.
-const PLACES: usize = 2048;
+const BUCKETS: usize = 2048;
 
 struct Table {
     all: Vec<&'static Spec>,
@@ -78,32 +78,32 @@ struct Table {
     by_id: Vec<Option<&'static Spec>>,
     by_name: Names,
     /// Open addressing by the folded name, with the name's length.
-    places: Vec<Option<(u128, usize, &'static Spec)>>,
+    buckets: Vec<Option<(u128, usize, &'static Spec)>>,
 }
 
 /// Every command of the versions that this node speaks.
-fn spoken() -> impl Iterator<Item = &'static Spec> {
+fn supported() -> impl Iterator<Item = &'static Spec> {
     let all = FAMILIES.iter().flat_map(|family| family.iter());
-    all.filter(|spec| spec.version <= version::spoken())
+    all.filter(|spec| spec.version <= version::supported())
         .chain(custom::specs())
 }
 
 /// Every command that a client can send: internal ones have no name for it.
 pub(super) static SENDABLE: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
-    spoken()
+    supported()
         .filter(|spec| !spec.name.starts_with("__"))
         .collect()
 });
 
 static TABLE: LazyLock<Table> = LazyLock::new(|| {
-    let all: Vec<&'static Spec> = spoken().collect();
+    let all: Vec<&'static Spec> = supported().collect();
     let numbered: Vec<&'static Spec> = all
         .iter()
         .flat_map(|&spec| std::iter::once(spec).chain(spec.subcommands))
         .collect();
     let highest = numbered.iter().map(|spec| spec.id).max().unwrap_or(0);
     let mut by_id = vec![None; highest as usize + 1];
-    let mut places = vec![None; PLACES];
+    let mut buckets = vec![None; BUCKETS];
     for spec in numbered {
         assert!(by_id[spec.id as usize].is_none(), "id {} twice", spec.id);
         by_id[spec.id as usize] = Some(spec);
@@ -111,11 +111,11 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let by_name = names().clone();
     for (name, &spec) in &by_name {
         if let Some(folded) = fold(name.as_bytes()) {
-            let mut place = place_of(folded);
-            while places[place].is_some() {
-                place = (place + 1) % PLACES;
+            let mut bucket = bucket_of(folded);
+            while buckets[bucket].is_some() {
+                bucket = (bucket + 1) % BUCKETS;
             }
-            places[place] = Some((folded, name.len(), spec));
+            buckets[bucket] = Some((folded, name.len(), spec));
         }
     }
     let named: HashSet<u16> = by_name.values().map(|spec| spec.id).collect();
@@ -125,7 +125,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         all,
         by_id,
         by_name,
-        places,
+        buckets,
     }
 });
 
@@ -155,12 +155,12 @@ pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
             .get(std::str::from_utf8(&lower).ok()?)
             .copied();
     };
-    let mut place = place_of(folded);
-    while let Some((found, length, spec)) = TABLE.places[place] {
+    let mut bucket = bucket_of(folded);
+    while let Some((found, length, spec)) = TABLE.buckets[bucket] {
         if found == folded && length == name.len() {
             return Some(spec);
         }
-        place = (place + 1) % PLACES;
+        bucket = (bucket + 1) % BUCKETS;
     }
     None
 }
@@ -211,9 +211,9 @@ fn lower(bytes: u64) -> u64 {
 }
 
 #[inline]
-fn place_of(folded: u128) -> usize {
+fn bucket_of(folded: u128) -> usize {
     let mixed = (folded as u64 ^ (folded >> 64) as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    (mixed >> 32) as usize % PLACES
+    (mixed >> 32) as usize % BUCKETS
 }
 
 #[cfg(test)]
@@ -223,7 +223,7 @@ mod tests {
     use crate::command::{CATALOG, Flags, Group, Route};
 
     #[test]
-    fn names_are_found_in_any_case() {
+    fn lookup_ignores_case() {
         assert_eq!(by_name(b"get").unwrap().name, "get");
         assert_eq!(by_name(b"GeT").unwrap().name, "get");
         assert!(by_name(b"get\0").is_none());
@@ -237,24 +237,24 @@ mod tests {
     }
 
     #[test]
-    fn specs_agree_with_themselves() {
+    fn spec_flags_routes_and_handlers_are_consistent() {
         for spec in table() {
             assert_eq!(spec.name, spec.name.to_lowercase());
             let (name, writes) = (spec.name, spec.writes());
             let is_scripting = spec.group == Group::Scripting;
-            let says_so = spec.flags.has(Flags::WRITE);
+            let has_write_flag = spec.flags.has(Flags::WRITE);
             // Of scripts, and of REPLICAOF, Redis does not say what they write.
-            let is_silent = is_scripting || replicaof::is_following(spec);
-            assert!(says_so == writes || is_silent, "{name}");
+            let is_exempt = is_scripting || replicaof::is_replicaof_command(spec);
+            assert!(has_write_flag == writes || is_exempt, "{name}");
             let runs_a_script = is_scripting && !matches!(spec.keys, Keys::None);
             // What the runner goes through, or the shard does itself: others' commands, and changes of
             // the catalog.
-            let has_others = runs_a_script
-                || replicaof::is_following(spec)
+            let needs_no_handler = runs_a_script
+                || replicaof::is_replicaof_command(spec)
                 || matches!(spec.id, CATALOG | transaction::EXEC);
             assert_eq!(
                 spec.handler.is_none(),
-                spec.route == Route::Session || has_others,
+                spec.route == Route::Session || needs_no_handler,
                 "{name}"
             );
             assert!(!(writes && spec.flags.has(Flags::READONLY)), "{name}");

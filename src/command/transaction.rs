@@ -14,9 +14,9 @@ use crate::value::ImageReader;
 use crate::version::Version;
 
 use super::context::Context;
-use super::spec::{Category, Combine, Flags, Group, Keys, Outcome, Reach, Route, Spec};
+use super::spec::{Category, Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::by_id;
-use super::user_names::user_or_nobody;
+use super::user_names::user_or_deny_all;
 use super::{custom, eval, mutation, replicaof};
 
 /// Id of the transaction as a mutation.
@@ -132,38 +132,38 @@ pub(super) fn each_watched(list: &[u8], mut each: impl FnMut(u8, &[u8], u64)) {
 /// Calls `each` with (database, key) of every key that the command may touch, keys watched and
 /// keys of queued commands included, and answers which others it may touch. `catalog`: that of the
 /// position.
-pub fn each_place(
+pub fn each_db_key(
     catalog: &Catalog,
     spec: &Spec,
     db: u8,
     args: Args<'_>,
     each: &mut dyn FnMut(u8, &[u8]),
-) -> Reach {
-    places(Some(catalog), spec, db, args, each)
+) -> KeyScope {
+    visit_keys(Some(catalog), spec, db, args, each)
 }
 
-/// As [`each_place`], for a command whose log position is not known yet: a script may touch any key.
-pub fn each_place_without_catalog(
+/// As [`each_db_key`], for a command whose log position is not known yet: a script may touch any key.
+pub fn each_db_key_without_catalog(
     spec: &Spec,
     db: u8,
     args: Args<'_>,
     each: &mut dyn FnMut(u8, &[u8]),
-) -> Reach {
-    places(None, spec, db, args, each)
+) -> KeyScope {
+    visit_keys(None, spec, db, args, each)
 }
 
-fn places(
+fn visit_keys(
     catalog: Option<&Catalog>,
     spec: &Spec,
     db: u8,
     args: Args<'_>,
     each: &mut dyn FnMut(u8, &[u8]),
-) -> Reach {
-    if replicaof::is_following(spec) {
-        return Reach::All;
+) -> KeyScope {
+    if replicaof::is_replicaof_command(spec) {
+        return KeyScope::All;
     }
     if spec.id != EXEC {
-        let reach = spec.each_key(args, |at| each(db, args.get(at)));
+        let scope = spec.each_key(args, |at| each(db, args.get(at)));
         // The two commands with a key in another database.
         let other = match spec.name {
             "copy" => {
@@ -183,22 +183,22 @@ fn places(
             each(other, args.get(key));
         }
         return match spec.route {
-            Route::ReadAll(_) | Route::WriteAll(_) => Reach::All,
-            _ if spec.group == Group::Scripting => {
-                catalog.map_or(Reach::All, |catalog| eval::reach(catalog, spec, args))
-            }
-            _ => reach,
+            Route::ReadAll(_) | Route::WriteAll(_) => KeyScope::All,
+            _ if spec.group == Group::Scripting => catalog.map_or(KeyScope::All, |catalog| {
+                eval::key_scope(catalog, spec, args)
+            }),
+            _ => scope,
         };
     }
     each_watched(args.get(1), |db, key, _| each(db, key));
     let mut spans = Vec::new();
-    let mut reach = Reach::Named;
+    let mut scope = KeyScope::Named;
     for queued in args.iter_from(2) {
         if let Some((spec, db, args)) = queued_command(queued, &mut spans) {
-            reach = reach.max(places(catalog, spec, db, args, each));
+            scope = scope.max(visit_keys(catalog, spec, db, args, each));
         }
     }
-    reach
+    scope
 }
 
 /// A queued command's spec, database and arguments.
@@ -208,7 +208,7 @@ pub fn queued_command<'a>(
 ) -> Option<(&'static Spec, u8, Args<'a>)> {
     let head = mutation::head(bytes)?;
     let spec = by_id(head.id)?;
-    let (spec, args) = custom::stands_for(spec, mutation::args(bytes, head, spans)?);
+    let (spec, args) = custom::resolve_placeholder(spec, mutation::args(bytes, head, spans)?);
     Some((spec, head.db, args))
 }
 
@@ -222,7 +222,7 @@ pub fn run_transaction(
 ) -> Reply<'static> {
     let (mut unchanged, generation) = (true, context.catalog.generation());
     each_watched(args.get(1), |db, key, version| {
-        unchanged &= context.at(key, |context| {
+        unchanged &= context.on_shard_of(key, |context| {
             let database = context.keyspace.db(db as usize);
             let current = match context.is_legacy {
                 true => database.legacy_version_of(key, context.now_ms),
@@ -239,7 +239,7 @@ pub fn run_transaction(
         .iter_from(2)
         .map(|queued| match queued_command(queued, &mut spans) {
             Some((spec, db, args)) => {
-                context.user = bound_to(queued, context.latest_catalog());
+                context.user = acl_user(queued, context.latest_catalog());
                 run(context, spec, db, args)
             }
             None if mutation::head(queued).is_some_and(|head| head.id == FIXED_REPLY) => {
@@ -253,9 +253,9 @@ pub fn run_transaction(
 }
 
 /// The user whose rights bind what a command calls, by the catalog at its position.
-fn bound_to(command: &[u8], catalog: &Catalog) -> Option<Arc<User>> {
+fn acl_user(command: &[u8], catalog: &Catalog) -> Option<Arc<User>> {
     let name = mutation::user(command, mutation::head(command)?)?;
-    Some(user_or_nobody(catalog, name))
+    Some(user_or_deny_all(catalog, name))
 }
 
 fn refused<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use crate::acl::{DEFAULT, Mistake, Reading, User, merged, without_databases};
+use crate::acl::{DEFAULT, RuleError, RuleOptions, User, join_selectors, without_databases};
 use crate::catalog::Change;
 use crate::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::resp::{Args, Error, Reply};
@@ -66,38 +66,38 @@ const REDACTED: &str = "(redacted)";
 
 /// A rule for an error text. It ends where a password or a hash may begin, also inside a selector.
 pub fn redacted(rule: &[u8]) -> String {
-    let begins_word =
+    let starts_word =
         |at: usize| at == 0 || rule[at - 1] == b'(' || rule[at - 1].is_ascii_whitespace();
-    match (0..rule.len()).find(|at| b"><#!".contains(&rule[*at]) && begins_word(*at)) {
+    match (0..rule.len()).find(|at| b"><#!".contains(&rule[*at]) && starts_word(*at)) {
         Some(at) => format!("{}{REDACTED}", String::from_utf8_lossy(&rule[..=at])),
         None => String::from_utf8_lossy(rule).into_owned(),
     }
 }
 
 /// What is wrong with a rule, as `ACL SETUSER` says it.
-pub(super) fn refused(rule: &[u8], mistake: Mistake) -> Error {
-    let shown = redacted(rule);
+pub(super) fn rule_error(rule: &[u8], error: RuleError) -> Error {
+    let text = redacted(rule);
     Error::new(format!(
-        "ERR Error in ACL SETUSER modifier '{shown}': {mistake}"
+        "ERR Error in ACL SETUSER modifier '{text}': {error}"
     ))
 }
 
-/// The user that `rules` make of the one of this name, or of a new one; `made_at` is for that.
+/// The user that `rules` make of the one of this name, or of a new one; `created_at` is for that.
 ///
 /// # Errors
 /// Redis' text for the first rule that is wrong.
-pub(super) fn changed<'r>(
-    known: Option<&User>,
+pub(super) fn apply_rules<'r>(
+    existing: Option<&User>,
     name: &[u8],
-    made_at: u64,
+    created_at: u64,
     rules: impl Iterator<Item = &'r [u8]>,
-    reading: &Reading,
+    options: &RuleOptions,
 ) -> Result<User, Error> {
-    let new = || User::new(name, made_at, reading.all_channels);
-    let mut user = known.cloned().unwrap_or_else(new);
+    let new = || User::new(name, created_at, options.all_channels);
+    let mut user = existing.cloned().unwrap_or_else(new);
     for rule in rules {
-        let applied = user.apply(rule, reading);
-        applied.map_err(|mistake| refused(rule, mistake))?;
+        let applied = user.apply(rule, options);
+        applied.map_err(|error| rule_error(rule, error))?;
     }
     match user.rules().len() > USER_BYTES_MAX {
         true => Err(Error::fixed("ERR the user's rules exceed the size limit")),
@@ -110,47 +110,47 @@ pub(super) fn changed<'r>(
 /// # Errors
 /// Redis' text for the first that is wrong.
 pub fn check_rules(
-    known: Option<&User>,
+    existing: Option<&User>,
     name: &[u8],
     rules: &[Vec<u8>],
-    reading: &Reading,
+    options: &RuleOptions,
 ) -> Result<Vec<Vec<u8>>, Error> {
-    checked(known, name, rules, reading).map(|(_, rules)| rules)
+    checked(existing, name, rules, options).map(|(_, rules)| rules)
 }
 
 /// The user as the catalog will hold it, and the rules to log.
 fn checked(
-    known: Option<&User>,
+    existing: Option<&User>,
     name: &[u8],
     rules: &[Vec<u8>],
-    reading: &Reading,
+    options: &RuleOptions,
 ) -> Result<(User, Vec<Vec<u8>>), Error> {
     let rules = rules
         .iter()
-        .map(|rule| without_databases(rule).map_err(|mistake| refused(rule, mistake)));
+        .map(|rule| without_databases(rule).map_err(|error| rule_error(rule, error)));
     let rules: Vec<Vec<u8>> = rules.collect::<Result<_, _>>()?;
-    let user = changed(known, name, 0, rules.iter().map(Vec::as_slice), reading)?;
-    match user.read_back(reading) {
+    let user = apply_rules(existing, name, 0, rules.iter().map(Vec::as_slice), options)?;
+    match user.read_back(options) {
         Ok(user) => Ok((user, rules)),
-        Err(mistake) => Err(Error::new(format!("ERR {mistake}"))),
+        Err(error) => Err(Error::new(format!("ERR {error}"))),
     }
 }
 
 /// `channels name rule ..`: changes a user, or makes one; `channels` is 1 where it may use all of them
 /// unless a rule says otherwise, else 0.
 pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let reading = Reading {
+    let options = RuleOptions {
         all_channels: args.get(1) == b"1",
         ..REPLICATED
     };
     let name = args.get(2);
     let all = users(context.latest_catalog());
-    let known = all.get(name);
-    if known.is_none() && all.iter().len() >= USERS_MAX {
+    let existing = all.get(name);
+    if existing.is_none() && all.iter().len() >= USERS_MAX {
         return Err(Error::fixed("ERR user limit reached"));
     }
-    let known = known.map(|user| &**user);
-    let user = changed(known, name, context.version, args.iter_from(3), &reading)?;
+    let existing = existing.map(|user| &**user);
+    let user = apply_rules(existing, name, context.version, args.iter_from(3), &options)?;
     let mut change = Change::default();
     change.put_user(&user.changed_at(context.now_ms));
     context.change_catalog(change)?;
@@ -176,19 +176,19 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let all = users(context.latest_catalog());
     let names: HashSet<&[u8]> = args.iter_from(1).step_by(2).collect();
     let mut change = Change::default();
-    let gone = all.iter().map(|user| user.name());
-    let gone = gone.filter(|name| *name != DEFAULT && !names.contains(name));
-    gone.for_each(|name| change.remove_user(name));
+    let deleted = all.iter().map(|user| user.name());
+    let deleted = deleted.filter(|name| *name != DEFAULT && !names.contains(name));
+    deleted.for_each(|name| change.remove_user(name));
     for at in (1..args.len().saturating_sub(1)).step_by(2) {
         let (name, rules) = (args.get(at), args.get(at + 1));
-        let known = all.get(name);
-        if known.is_some_and(|user| user.rules() == rules) {
+        let existing = all.get(name);
+        if existing.is_some_and(|user| user.rules() == rules) {
             continue;
         }
         // Connections of a user who stays go on.
-        let made_at = known.map_or(context.version, |user| user.made_at());
-        let user = User::read(name, made_at, rules, &REPLICATED);
-        let user = user.map_err(|mistake| Error::new(format!("ERR {mistake}")))?;
+        let created_at = existing.map_or(context.version, |user| user.made_at());
+        let user = User::read(name, created_at, rules, &REPLICATED);
+        let user = user.map_err(|error| Error::new(format!("ERR {error}")))?;
         change.put_user(&user.changed_at(context.now_ms));
     }
     context.change_catalog(change)?;
@@ -199,10 +199,14 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 ///
 /// # Errors
 /// What is wrong, in Redis' words, with the numbers of the lines; no password is repeated.
-pub(super) fn read_file(text: &[u8], file: &str, reading: &Reading) -> Result<Vec<User>, String> {
-    let (mut users, mut wrong): (Vec<User>, Vec<String>) = (Vec::new(), Vec::new());
+pub(super) fn read_file(
+    text: &[u8],
+    file: &str,
+    options: &RuleOptions,
+) -> Result<Vec<User>, String> {
+    let (mut users, mut errors): (Vec<User>, Vec<String>) = (Vec::new(), Vec::new());
     for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let place = format!("{file}:{}", at + 1);
+        let location = format!("{file}:{}", at + 1);
         let words = line.split(u8::is_ascii_whitespace);
         let mut words = words.filter(|word| !word.is_empty());
         // That is how the user with the empty name is saved.
@@ -216,21 +220,21 @@ pub(super) fn read_file(text: &[u8], file: &str, reading: &Reading) -> Result<Ve
             (None | Some([b'#', ..]), _) => {}
             (Some(b"user"), Some(name)) if users.iter().any(|user| user.name() == name) => {
                 let name = String::from_utf8_lossy(name);
-                wrong.push(format!("{place}: duplicate user '{name}'"));
+                errors.push(format!("{location}: duplicate user '{name}'"));
             }
-            (Some(b"user"), Some(name)) => match read_user(name, words.collect(), reading) {
+            (Some(b"user"), Some(name)) => match read_user(name, words.collect(), options) {
                 Ok(user) => users.push(user),
-                Err(why) => wrong.push(format!("{place}: {why}")),
+                Err(reason) => errors.push(format!("{location}: {reason}")),
             },
-            _ => wrong.push(format!(
-                "{place} should start with user keyword followed by the username"
+            _ => errors.push(format!(
+                "{location} should start with user keyword followed by the username"
             )),
         }
     }
-    match wrong.is_empty() {
+    match errors.is_empty() {
         true if users.len() > USERS_MAX => Err("too many users".into()),
         true => Ok(users),
-        false => Err(wrong.join(". ")),
+        false => Err(errors.join(". ")),
     }
 }
 
@@ -238,13 +242,18 @@ pub(super) fn read_file(text: &[u8], file: &str, reading: &Reading) -> Result<Ve
 ///
 /// # Errors
 /// What is wrong with them.
-pub(super) fn read_user(name: &[u8], words: Vec<&[u8]>, reading: &Reading) -> Result<User, String> {
-    let rules = merged(&words).map_err(|_| "Unmatched parenthesis in selector definition")?;
-    let user = checked(None, name, &rules, reading).map(|(user, _)| user);
+pub(super) fn read_user(
+    name: &[u8],
+    words: Vec<&[u8]>,
+    options: &RuleOptions,
+) -> Result<User, String> {
+    let rules =
+        join_selectors(&words).map_err(|_| "Unmatched parenthesis in selector definition")?;
+    let user = checked(None, name, &rules, options).map(|(user, _)| user);
     // Nobody has sent a command.
     user.map_err(|error| {
         // A word that is no rule may be a password without its `>`, or the rest of one with a space.
-        let is_unknown = |rule: &Vec<u8>| error.0 == refused(rule, Mistake::Syntax).0;
+        let is_unknown = |rule: &Vec<u8>| error.0 == rule_error(rule, RuleError::Syntax).0;
         if let Some(at) = rules.iter().position(is_unknown) {
             return format!("Syntax error in rule {}", at + 1);
         }

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::acl::is_name;
 use crate::command::golden::redis::Redis;
-use crate::command::user_names::OWN;
+use crate::command::user_names::LOCAL;
 use crate::command::user_settings::users_of_lines;
 use crate::command::user_show::{config_line, user_line};
 use crate::config::{Config, Startup};
@@ -26,14 +26,14 @@ fn arbitrary(random: &mut StdRng) -> Vec<u8> {
 }
 
 fn rule(random: &mut StdRng) -> Vec<u8> {
-    let begins = ["~", "%R~", "%W~", "%RW~", "&", ">", "+select|"];
-    let whole = ["on", "+get", "-@read", "+@all", "alldbs", "+json.get"];
+    let prefixes = ["~", "%R~", "%W~", "%RW~", "&", ">", "+select|"];
+    let complete = ["on", "+get", "-@read", "+@all", "alldbs", "+json.get"];
     match random.random_range(0..8) {
         0 => [b"(", &rule(random)[..], b" ", &rule(random), b")"].concat(),
-        1 | 2 => whole[random.random_range(0..whole.len())].into(),
+        1 | 2 => complete[random.random_range(0..complete.len())].into(),
         _ => {
-            let begin = begins[random.random_range(0..begins.len())];
-            [begin.as_bytes(), &arbitrary(random)].concat()
+            let prefix = prefixes[random.random_range(0..prefixes.len())];
+            [prefix.as_bytes(), &arbitrary(random)].concat()
         }
     }
 }
@@ -52,13 +52,13 @@ fn any_user_that_is_accepted_reads_back_from_both_files() {
         }
         let rules: Vec<Vec<u8>> = (0..4).map(|_| rule(&mut random)).collect();
         let is_new = is_name(&name) && users.iter().all(|one: &User| one.name() != name);
-        let Some((user, logged)) = checked(None, &name, &rules, &OWN).ok().filter(|_| is_new)
+        let Some((user, logged)) = checked(None, &name, &rules, &LOCAL).ok().filter(|_| is_new)
         else {
             continue;
         };
         // As every node applies the log entry and reads the catalog's row.
         let logged = logged.iter().map(Vec::as_slice);
-        let applied = changed(None, &name, 0, logged, &REPLICATED).unwrap();
+        let applied = apply_rules(None, &name, 0, logged, &REPLICATED).unwrap();
         let stored = User::read(&name, 0, &applied.rules(), &REPLICATED).unwrap();
         assert_eq!(stored.rules(), user.rules());
         assert_eq!(stored.selectors().len(), applied.selectors().len());
@@ -71,7 +71,10 @@ fn any_user_that_is_accepted_reads_back_from_both_files() {
     }
     assert!(users.len() > 500 && users.iter().any(|user| user.name().is_empty()));
     let saved = lines(&users).join(&b'\n');
-    assert_eq!(lines(&read_file(&saved, "f", &OWN).unwrap()), lines(&users));
+    assert_eq!(
+        lines(&read_file(&saved, "f", &LOCAL).unwrap()),
+        lines(&users)
+    );
 
     let file = tempfile::NamedTempFile::new().unwrap();
     let read = || match Config::from_args(&[file.path().display().to_string()]) {
@@ -81,13 +84,13 @@ fn any_user_that_is_accepted_reads_back_from_both_files() {
     let mut config = read();
     config.set_users(users.iter().map(config_line).collect());
     config.rewrite().unwrap();
-    let again = users_of_lines(read().user_lines(), &OWN).unwrap();
+    let again = users_of_lines(read().user_lines(), &LOCAL).unwrap();
     assert_eq!(lines(&again), lines(&users));
 }
 
 fn logged(rules: &[&str]) -> Result<String, String> {
     let rules: Vec<Vec<u8>> = rules.iter().map(|rule| Vec::from(*rule)).collect();
-    let logged = check_rules(None, b"u", &rules, &OWN).map_err(|error| error.0.into_owned())?;
+    let logged = check_rules(None, b"u", &rules, &LOCAL).map_err(|error| error.0.into_owned())?;
     Ok(String::from_utf8(logged.join(&b',')).unwrap())
 }
 
@@ -104,20 +107,20 @@ fn rules_for_all_databases_are_not_logged_and_others_are_refused() {
 }
 
 #[test]
-fn rules_that_would_read_back_as_others_are_refused() {
+fn rules_that_do_not_round_trip_are_rejected() {
     for rules in [&["+select|0 +@all"][..], &["(+get ~a))"], &["%RW~*", "~a"]] {
         let error = logged(rules).unwrap_err();
         assert!(error.contains("could not be saved and loaded"), "{error}");
         // An earlier release may have logged them.
         let rules = rules.iter().map(|rule| rule.as_bytes());
-        assert!(changed(None, b"u", 0, rules, &REPLICATED).is_ok());
+        assert!(apply_rules(None, b"u", 0, rules, &REPLICATED).is_ok());
     }
 }
 
 #[test]
 fn rules_about_commands_that_do_not_exist_here_allow_nothing() {
     let line = b"# a comment\nuser u on +@array +@json +json.set +FT.SEARCH +vadd +commandlog|get +hotkeys";
-    let users = read_file(line, "f", &OWN).unwrap();
+    let users = read_file(line, "f", &LOCAL).unwrap();
     let may_run = |spec: &&crate::command::Spec| users[0].selectors()[0].may_run(spec.id, None);
     assert!(!crate::command::table().iter().any(may_run));
     for typo in ["-@jsno", "-flushal", "-jsno.set"] {
@@ -134,7 +137,7 @@ fn bulks(redis: &mut Redis, request: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_has_no_rule_or_default_setting_that_stops_a_start() {
+fn redis_rules_and_default_settings_are_all_accepted() {
     let mut redis = Redis::start();
     let commands = bulks(&mut redis, "COMMAND LIST");
     let categories = bulks(&mut redis, "ACL CAT");
@@ -150,7 +153,7 @@ fn redis_has_no_rule_or_default_setting_that_stops_a_start() {
 
     redis.run_line("ACL SETUSER u on >p ~a +@read (+set ~b)");
     let saved = bulks(&mut redis, "ACL LIST").join("\n");
-    assert_eq!(read_file(saved.as_bytes(), "f", &OWN).unwrap().len(), 2);
+    assert_eq!(read_file(saved.as_bytes(), "f", &LOCAL).unwrap().len(), 2);
 
     let (settings, known) = (bulks(&mut redis, "CONFIG GET *"), redis.differences());
     let pairs = settings.chunks_exact(2);

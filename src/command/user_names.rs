@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-use crate::acl::{CommandSet, Mistake, Named, Reading, User, Users};
+use crate::acl::{CommandSet, RuleError, RuleOptions, RuleTarget, User, Users};
 use crate::catalog::Catalog;
 
 use super::missing::missing;
@@ -14,31 +14,31 @@ use super::table::SENDABLE;
 /// The commands and subcommands of each name: a container comes with its parts.
 static COMMANDS: LazyLock<HashMap<&'static str, (&'static Spec, CommandSet)>> =
     LazyLock::new(|| {
-        let all = SENDABLE.iter().copied().flat_map(with_parts);
+        let all = SENDABLE.iter().copied().flat_map(with_subcommands);
         all.map(|spec| {
             (
                 spec.name,
-                (spec, with_parts(spec).map(|one| one.id).collect()),
+                (spec, with_subcommands(spec).map(|one| one.id).collect()),
             )
         })
         .collect()
     });
 
-fn with_parts(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> {
+fn with_subcommands(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> {
     std::iter::once(spec).chain(spec.subcommands)
 }
 
 /// As this node's own rules are read.
-pub(super) const OWN: Reading = Reading {
+pub(super) const LOCAL: RuleOptions = RuleOptions {
     names,
     all_channels: false,
     keeps_unknown: false,
 };
 
 /// As what the catalog has is read, and what the log says of users: every node comes to the same rules.
-pub(super) const REPLICATED: Reading = Reading {
+pub(super) const REPLICATED: RuleOptions = RuleOptions {
     keeps_unknown: true,
-    ..OWN
+    ..LOCAL
 };
 
 /// The users of the cluster, with what they may do here.
@@ -47,16 +47,16 @@ pub fn users(catalog: &Catalog) -> &Arc<Users> {
 }
 
 /// The user of this name; one that may do nothing where it was deleted.
-pub fn user_or_nobody(catalog: &Catalog, name: &[u8]) -> Arc<User> {
+pub fn user_or_deny_all(catalog: &Catalog, name: &[u8]) -> Arc<User> {
     let known = users(catalog).get(name).cloned();
     known.unwrap_or_else(|| User::new(name, 0, false).into())
 }
 
 /// The commands of a category, named without its `@`, in any case.
 pub(super) fn of_category(name: &str) -> Option<impl Iterator<Item = &'static Spec>> {
-    let is_meant = |known: &&str| known[1..].eq_ignore_ascii_case(name);
-    let bit = Category::NAMES.iter().position(is_meant)?;
-    let all = SENDABLE.iter().copied().flat_map(with_parts);
+    let is_match = |known: &&str| known[1..].eq_ignore_ascii_case(name);
+    let bit = Category::NAMES.iter().position(is_match)?;
+    let all = SENDABLE.iter().copied().flat_map(with_subcommands);
     Some(all.filter(move |spec| spec.categories().0 >> bit & 1 == 1))
 }
 
@@ -74,33 +74,33 @@ const OTHER_CATEGORIES: [&str; 9] = [
 ];
 
 /// A rule about a command that cannot run here neither allows nor denies anything.
-const NOTHING: Named = Named::Commands(CommandSet::NONE);
+const NOTHING: RuleTarget = RuleTarget::Commands(CommandSet::NONE);
 
-fn names(name: &str) -> Result<Named, Mistake> {
+fn names(name: &str) -> Result<RuleTarget, RuleError> {
     if let Some(category) = name.strip_prefix('@') {
         let Some(found) = of_category(category) else {
             let nothing = OTHER_CATEGORIES.contains(&category).then_some(NOTHING);
-            return nothing.ok_or(Mistake::UnknownName);
+            return nothing.ok_or(RuleError::UnknownName);
         };
         // Where a container belongs to it, so do its parts, as in Redis.
-        let ids = found.flat_map(with_parts).map(|spec| spec.id);
-        return Ok(Named::Commands(ids.collect()));
+        let ids = found.flat_map(with_subcommands).map(|spec| spec.id);
+        return Ok(RuleTarget::Commands(ids.collect()));
     }
     if let Some((_, commands)) = COMMANDS.get(name) {
-        return Ok(Named::Commands(*commands));
+        return Ok(RuleTarget::Commands(*commands));
     }
     // Redis' files name what is not here yet.
     let is_missing = |name: &str| missing(name.as_bytes()).is_some();
     let Some((command, argument)) = name.rsplit_once('|') else {
         let nothing = is_missing(name).then_some(NOTHING);
-        return nothing.ok_or(Mistake::UnknownName);
+        return nothing.ok_or(RuleError::UnknownName);
     };
     match COMMANDS.get(command) {
-        Some(_) if command.contains('|') => Err(Mistake::FirstOfSubcommand),
-        Some(_) if argument.is_empty() => Err(Mistake::Syntax),
-        Some((spec, _)) if spec.subcommands.is_empty() => Ok(Named::FirstArgument(spec.id)),
+        Some(_) if command.contains('|') => Err(RuleError::SubcommandFirstArg),
+        Some(_) if argument.is_empty() => Err(RuleError::Syntax),
+        Some((spec, _)) if spec.subcommands.is_empty() => Ok(RuleTarget::FirstArgument(spec.id)),
         _ if is_missing(name) || is_missing(command) => Ok(NOTHING),
-        _ => Err(Mistake::UnknownName),
+        _ => Err(RuleError::UnknownName),
     }
 }
 
@@ -111,10 +111,10 @@ mod tests {
     use crate::command::{by_full_name, table};
 
     #[test]
-    fn names_are_commands_parts_and_categories() {
+    fn names_resolve_to_commands_subcommands_and_categories() {
         let id = |name: &str| by_full_name(name.as_bytes()).unwrap().id;
         let has = |name: &str, command: &str| match names(name) {
-            Ok(Named::Commands(commands)) => commands.has(id(command)),
+            Ok(RuleTarget::Commands(commands)) => commands.has(id(command)),
             other => panic!("{name}: {other:?}"),
         };
         assert!(has("get", "get") && !has("get", "set"));
@@ -122,22 +122,25 @@ mod tests {
         assert!(has("config|get", "config|get") && !has("config|get", "config|set"));
         assert!(has("@read", "get") && !has("@read", "set") && has("@admin", "config|set"));
         assert!(!has("geoadd", "get") && !has("xgroup|create", "get"));
-        assert_eq!(names("select|0"), Ok(Named::FirstArgument(id("select"))));
-        for (name, mistake) in [
-            ("nosuch", Mistake::UnknownName),
-            ("@nosuch", Mistake::UnknownName),
-            ("config|nosuch", Mistake::UnknownName),
-            ("config|", Mistake::Syntax),
-            ("config|get|x", Mistake::FirstOfSubcommand),
-            ("__exec", Mistake::UnknownName),
+        assert_eq!(
+            names("select|0"),
+            Ok(RuleTarget::FirstArgument(id("select")))
+        );
+        for (name, error) in [
+            ("nosuch", RuleError::UnknownName),
+            ("@nosuch", RuleError::UnknownName),
+            ("config|nosuch", RuleError::UnknownName),
+            ("config|", RuleError::Syntax),
+            ("config|get|x", RuleError::SubcommandFirstArg),
+            ("__exec", RuleError::UnknownName),
         ] {
-            assert_eq!(names(name), Err(mistake), "{name}");
+            assert_eq!(names(name), Err(error), "{name}");
         }
     }
 
     #[test]
-    fn every_command_has_its_bit() {
-        let all = table().iter().copied().flat_map(with_parts);
+    fn every_command_id_fits_in_a_command_set() {
+        let all = table().iter().copied().flat_map(with_subcommands);
         assert!(all.map(|spec| usize::from(spec.id)).max() < Some(IDS_MAX));
     }
 }

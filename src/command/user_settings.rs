@@ -2,18 +2,18 @@
 
 use std::fs;
 
-use crate::acl::{DEFAULT, Password, Reading, User, Users, is_name};
+use crate::acl::{DEFAULT, Password, RuleOptions, User, Users, is_name};
 use crate::catalog::{Catalog, Change};
 use crate::config::{Config, words};
 
 use super::user_change::{read_file, read_user};
-use super::user_names::{OWN, users};
+use super::user_names::{LOCAL, users};
 
 /// How this node reads rules that are meant for it.
-pub fn reading(config: &Config) -> Reading {
-    Reading {
+pub fn rule_options(config: &Config) -> RuleOptions {
+    RuleOptions {
         all_channels: config.all_channels(),
-        ..OWN
+        ..LOCAL
     }
 }
 
@@ -25,12 +25,12 @@ pub fn users_of_file(config: &Config) -> Result<Vec<User>, String> {
     let file = config.acl_file().unwrap_or_default();
     let text = fs::read(file)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
-    read_file(&text, file, &reading(config))
+    read_file(&text, file, &rule_options(config))
 }
 
 /// What the settings ask for. Where they say nothing, the users are as the catalog has them.
 #[derive(Debug, Clone, Default)]
-pub struct Asked {
+pub struct ConfiguredUsers {
     /// These are the users, and no others; the default one is as it was where it is not among them.
     users: Option<Vec<User>>,
     /// The default user's password, where no rules of that user say it.
@@ -39,16 +39,16 @@ pub struct Asked {
     resets: bool,
 }
 
-impl Asked {
+impl ConfiguredUsers {
     /// Reads them. Blocks.
     ///
     /// # Errors
     /// What is wrong; it holds no password.
-    pub fn read(config: &Config) -> Result<Asked, String> {
+    pub fn read(config: &Config) -> Result<ConfiguredUsers, String> {
         let lines = config.user_lines();
         let users = match (config.acl_file(), lines) {
             (None, []) => None,
-            (None, lines) => Some(users_of_lines(lines, &reading(config))?),
+            (None, lines) => Some(users_of_lines(lines, &rule_options(config))?),
             (Some(_), []) => Some(users_of_file(config)?),
             (Some(_), _) => {
                 return Err("aclfile and user directives are mutually exclusive".into());
@@ -56,7 +56,7 @@ impl Asked {
         };
         let has_default = users.iter().flatten().any(|user| user.name() == DEFAULT);
         let password = config.password().filter(|_| !has_default);
-        Ok(Asked {
+        Ok(ConfiguredUsers {
             users,
             password: password.map(Password::of),
             resets: config.resets_default_user(),
@@ -66,21 +66,21 @@ impl Asked {
     /// What they ask for at a start with an empty catalog, or on a node alone, where the catalog has
     /// something else.
     pub fn difference(&self, catalog: &Catalog) -> Option<Change> {
-        let present = users(catalog);
+        let current = users(catalog);
         let mut change = Change::default();
         for user in self.users.iter().flatten() {
-            if !is_there(present, user) {
+            if !is_unchanged(current, user) {
                 change.put_user(user);
             }
         }
-        if let Some(asked) = &self.users {
-            let is_asked = |name: &[u8]| asked.iter().any(|user| user.name() == name);
-            let gone = present.iter().map(|user| user.name());
-            let gone = gone.filter(|name| *name != DEFAULT && !is_asked(name));
-            gone.for_each(|name| change.remove_user(name));
+        if let Some(configured) = &self.users {
+            let is_configured = |name: &[u8]| configured.iter().any(|user| user.name() == name);
+            let deleted = current.iter().map(|user| user.name());
+            let deleted = deleted.filter(|name| *name != DEFAULT && !is_configured(name));
+            deleted.for_each(|name| change.remove_user(name));
         }
-        let default = self.default_user(present.default_user());
-        if !is_there(present, &default) && !self.names_default() {
+        let default = self.default_user(current.default_user());
+        if !is_unchanged(current, &default) && !self.names_default() {
             change.put_user(&default);
         }
         (!change.rows.is_empty()).then_some(change)
@@ -89,9 +89,9 @@ impl Asked {
     /// What gives the default user back all rights, where that is asked for and it has not got them: for
     /// any node, at any time.
     pub fn reset(&self, catalog: &Catalog) -> Option<Change> {
-        let present = users(catalog);
-        let wanted = self.default_user(present.default_user());
-        if !self.resets || is_there(present, &wanted) {
+        let current = users(catalog);
+        let wanted = self.default_user(current.default_user());
+        if !self.resets || is_unchanged(current, &wanted) {
             return None;
         }
         let mut change = Change::default();
@@ -100,20 +100,20 @@ impl Asked {
     }
 
     fn names_default(&self) -> bool {
-        let mut asked = self.users.iter().flatten();
-        !self.resets && asked.any(|user| user.name() == DEFAULT)
+        let mut configured = self.users.iter().flatten();
+        !self.resets && configured.any(|user| user.name() == DEFAULT)
     }
 
     /// The default user as the settings want it, but for rules of its own.
-    fn default_user(&self, present: &User) -> User {
+    fn default_user(&self, current: &User) -> User {
         let mut user = match self.resets {
-            true => User::unrestricted(DEFAULT, &OWN),
-            false => present.clone(),
+            true => User::unrestricted(DEFAULT, &LOCAL),
+            false => current.clone(),
         };
         if let Some(password) = &self.password {
             for rule in ["resetpass".to_string(), format!("#{password}")] {
                 // Neither can be wrong.
-                let _ = user.apply(rule.as_bytes(), &OWN);
+                let _ = user.apply(rule.as_bytes(), &LOCAL);
             }
         }
         user
@@ -121,13 +121,13 @@ impl Asked {
 }
 
 /// Whether a user has these rules.
-fn is_there(present: &Users, user: &User) -> bool {
-    let known = present.get(user.name());
+fn is_unchanged(current: &Users, user: &User) -> bool {
+    let known = current.get(user.name());
     known.is_some_and(|known| known.rules() == user.rules())
 }
 
 /// Users by the words of `user` lines.
-pub(super) fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<User>, String> {
+pub(super) fn users_of_lines(lines: &[String], options: &RuleOptions) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for line in lines {
         let line = words::split_bytes(line.as_bytes()).ok_or("unbalanced quotes in a user line")?;
@@ -135,15 +135,15 @@ pub(super) fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<
         let name = words.next().filter(|name| is_name(name));
         let name = name.ok_or("a user directive needs a user name")?;
         // With the name forgotten, a password stands in its place.
-        let shown = match name.first() {
+        let label = match name.first() {
             Some(b'>' | b'<' | b'#' | b'!') => "(redacted)".into(),
             _ => String::from_utf8_lossy(name),
         };
         if users.iter().any(|user| user.name() == name) {
-            return Err(format!("duplicate user '{shown}'"));
+            return Err(format!("duplicate user '{label}'"));
         }
-        let user = read_user(name, words.collect(), reading);
-        users.push(user.map_err(|why| format!("user '{shown}': {why}"))?);
+        let user = read_user(name, words.collect(), options);
+        users.push(user.map_err(|error| format!("user '{label}': {error}"))?);
     }
     Ok(users)
 }
@@ -152,13 +152,13 @@ pub(super) fn users_of_lines(lines: &[String], reading: &Reading) -> Result<Vec<
 mod tests {
     use super::*;
 
-    fn asked(pairs: &[(&str, &str)]) -> Result<Asked, String> {
-        let own = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
-        let pairs: Vec<(String, String)> = pairs.iter().map(own).collect();
-        Asked::read(&Config::from_pairs(&pairs).expect("settings"))
+    fn configured_users(pairs: &[(&str, &str)]) -> Result<ConfiguredUsers, String> {
+        let to_owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
+        let pairs: Vec<(String, String)> = pairs.iter().map(to_owned).collect();
+        ConfiguredUsers::read(&Config::from_pairs(&pairs).expect("settings"))
     }
 
-    fn shown(catalog: &Catalog) -> String {
+    fn acl_list(catalog: &Catalog) -> String {
         let lines = users(catalog)
             .iter()
             .map(|user| super::super::user_show::user_line(user));
@@ -167,39 +167,56 @@ mod tests {
     }
 
     #[test]
-    fn settings_make_users_and_leave_others_alone() {
+    fn settings_change_only_the_users_they_define() {
         let hash = Password::of(b"s3cret");
         let mut catalog = Catalog::default();
-        assert!(asked(&[]).unwrap().difference(&catalog).is_none());
-        let password = asked(&[("requirepass", "s3cret")]).unwrap();
+        assert!(
+            configured_users(&[])
+                .unwrap()
+                .difference(&catalog)
+                .is_none()
+        );
+        let password = configured_users(&[("requirepass", "s3cret")]).unwrap();
         catalog
-            .make(password.difference(&catalog).unwrap())
+            .apply_change(password.difference(&catalog).unwrap())
             .unwrap();
         let default = format!("user default on sanitize-payload #{hash} ~* &* +@all");
-        assert_eq!(shown(&catalog), default);
+        assert_eq!(acl_list(&catalog), default);
         assert!(password.difference(&catalog).is_none() && password.reset(&catalog).is_none());
         // Without a word the catalog stays.
-        assert!(asked(&[]).unwrap().difference(&catalog).is_none());
-        let lines = asked(&[("user", "alice on >s3cret ~a:* +get (+set ~b)")]).unwrap();
-        catalog.make(lines.difference(&catalog).unwrap()).unwrap();
+        assert!(
+            configured_users(&[])
+                .unwrap()
+                .difference(&catalog)
+                .is_none()
+        );
+        let lines = configured_users(&[("user", "alice on >s3cret ~a:* +get (+set ~b)")]).unwrap();
+        catalog
+            .apply_change(lines.difference(&catalog).unwrap())
+            .unwrap();
         let alice = format!(
             "user alice on sanitize-payload #{hash} ~a:* resetchannels -@all +get \
              (~b resetchannels -@all +set)"
         );
-        assert_eq!(shown(&catalog), format!("{alice}\n{default}"));
-        let other = asked(&[("user", "bob off"), ("user", "default off")]).unwrap();
-        catalog.make(other.difference(&catalog).unwrap()).unwrap();
+        assert_eq!(acl_list(&catalog), format!("{alice}\n{default}"));
+        let other = configured_users(&[("user", "bob off"), ("user", "default off")]).unwrap();
+        catalog
+            .apply_change(other.difference(&catalog).unwrap())
+            .unwrap();
         let bob = "user bob off sanitize-payload resetchannels -@all";
         let locked = "user default off sanitize-payload resetchannels -@all";
-        assert_eq!(shown(&catalog), format!("{bob}\n{locked}"));
-        let reset = asked(&[("reset-default-user", "yes"), ("requirepass", "s3cret")]).unwrap();
-        catalog.make(reset.reset(&catalog).unwrap()).unwrap();
-        assert_eq!(shown(&catalog), format!("{bob}\n{default}"));
+        assert_eq!(acl_list(&catalog), format!("{bob}\n{locked}"));
+        let reset =
+            configured_users(&[("reset-default-user", "yes"), ("requirepass", "s3cret")]).unwrap();
+        catalog
+            .apply_change(reset.reset(&catalog).unwrap())
+            .unwrap();
+        assert_eq!(acl_list(&catalog), format!("{bob}\n{default}"));
         assert!(reset.reset(&catalog).is_none());
     }
 
     #[test]
-    fn what_is_wrong_is_told_without_passwords() {
+    fn errors_contain_no_passwords() {
         for (line, expected) in [
             (
                 "alice +nosuch",
@@ -211,13 +228,13 @@ mod tests {
             (">s3cret +nosuch", "user '(redacted)': Error"),
             ("alice (+get", "Unmatched parenthesis"),
         ] {
-            let why = asked(&[("user", line)]).unwrap_err();
-            assert!(why.contains(expected) && !why.contains("s3"), "{why}");
+            let error = configured_users(&[("user", line)]).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("s3"), "{error}");
         }
-        let both = asked(&[("user", "alice on"), ("aclfile", "/nowhere")]);
+        let both = configured_users(&[("user", "alice on"), ("aclfile", "/nowhere")]);
         assert!(both.unwrap_err().contains("mutually exclusive"));
         assert!(
-            asked(&[("aclfile", "/nowhere")])
+            configured_users(&[("aclfile", "/nowhere")])
                 .unwrap_err()
                 .contains("opening file")
         );

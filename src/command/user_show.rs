@@ -2,7 +2,7 @@
 
 use crate::acl::{Selector, User, Users};
 use crate::config::words;
-use crate::metrics::Refusal;
+use crate::metrics::AclLogEntry;
 use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::permission::permits;
@@ -81,8 +81,8 @@ pub fn categories(args: Args<'_>) -> Result<Reply<'static>, Error> {
     match of_category(&name) {
         Some(commands) => Ok(Reply::bulks(commands.map(|spec| spec.name))),
         None => {
-            let shown: String = name.chars().take(128).collect();
-            Err(Error::new(format!("ERR Unknown category '{shown}'")))
+            let truncated: String = name.chars().take(128).collect();
+            Err(Error::new(format!("ERR Unknown category '{truncated}'")))
         }
     }
 }
@@ -110,17 +110,21 @@ pub fn password(args: Args<'_>) -> Result<Reply<'static>, Error> {
 }
 
 /// `ACL LOG`: the newest `count` of all cores' refusals, those that are alike as one.
-pub fn refusals(all: impl Iterator<Item = Refusal>, count: usize, now_ms: u64) -> Reply<'static> {
-    let mut merged: Vec<Refusal> = Vec::new();
+pub fn acl_log(
+    all: impl Iterator<Item = AclLogEntry>,
+    count: usize,
+    now_ms: u64,
+) -> Reply<'static> {
+    let mut merged: Vec<AclLogEntry> = Vec::new();
     for refusal in all {
-        match merged.iter_mut().find(|one| one.is_like(&refusal)) {
+        match merged.iter_mut().find(|one| one.can_merge(&refusal)) {
             Some(known) => known.merge(refusal),
             None => merged.push(refusal),
         }
     }
     merged.sort_by_key(|one| std::cmp::Reverse((one.last_ms, one.id)));
     merged.truncate(count);
-    let shown = merged.into_iter().map(|one| {
+    let entries = merged.into_iter().map(|one| {
         let age_s = now_ms.saturating_sub(one.last_ms) as f64 / 1000.0;
         let fields = [
             ("count", Reply::Int(one.count as i64)),
@@ -141,7 +145,7 @@ pub fn refusals(all: impl Iterator<Item = Refusal>, count: usize, now_ms: u64) -
                 .collect(),
         )
     });
-    Reply::Array(shown.collect())
+    Reply::Array(entries.collect())
 }
 
 /// `ACL DRYRUN name command arg ..`

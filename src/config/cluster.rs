@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::address::{NodeAddress, PEER_PORT_OFFSET};
 use crate::escape;
 
-use super::redact::may_begin_secret;
+use super::redact::may_start_secret;
 use super::settings::Config;
 use super::table::Name;
 use super::value::Value;
@@ -217,19 +217,19 @@ impl Config {
                 "cluster-peers bootstraps a cluster and join joins an existing one: set only one of them".into(),
             );
         }
-        let finds = !self.discover().is_empty();
-        if finds && (!peers.is_empty() || !self.join().is_empty()) {
+        let discovers = !self.discover().is_empty();
+        if discovers && (!peers.is_empty() || !self.join().is_empty()) {
             return Err("discover cannot be combined with cluster-peers or join".into());
         }
-        if finds && expected == 0 {
+        if discovers && expected == 0 {
             return Err(
                 "discover requires expect: the number of nodes that bootstrap the cluster".into(),
             );
         }
-        if !finds && peers.is_empty() && expected > 0 {
+        if !discovers && peers.is_empty() && expected > 0 {
             return Err("expect requires cluster-peers or discover".into());
         }
-        if !finds && expected > peers.len() {
+        if !discovers && expected > peers.len() {
             return Err(format!(
                 "expect is {expected}, but cluster-peers lists {}",
                 peers.len()
@@ -245,8 +245,8 @@ impl Config {
             ));
         }
         let zone = self.zone();
-        let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        if zone.len() > ZONE_BYTES_MAX || !zone.bytes().all(is_fit) {
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if zone.len() > ZONE_BYTES_MAX || !zone.bytes().all(is_valid) {
             return Err(format!(
                 "zone takes up to {ZONE_BYTES_MAX} letters, digits, '-', '_' and '.'"
             ));
@@ -276,7 +276,7 @@ impl Config {
                 "tls-cluster needs tls-cert-file, tls-key-file and tls-ca-cert-file".into(),
             );
         }
-        let clustered = finds || !peers.is_empty() || !self.join().is_empty();
+        let clustered = discovers || !peers.is_empty() || !self.join().is_empty();
         if clustered && self.peer_port().is_none() {
             return Err(format!(
                 "port {} is too high for the default peer port (port + {PEER_PORT_OFFSET}): set peer-port",
@@ -296,7 +296,7 @@ pub(super) fn read_addresses(words: &[String]) -> Result<Vec<String>, String> {
     let is_valid = |word: &String| word.split(',').map(str::trim).all(is_address);
     if words
         .iter()
-        .any(|word| !is_valid(word) && may_begin_secret(word))
+        .any(|word| !is_valid(word) && may_start_secret(word))
     {
         return Err("invalid node address: expected host:port or host:port@peerport".into());
     }
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_alone_unless_told() {
+    fn defaults_describe_a_standalone_node() {
         let config = Config::default();
         assert_eq!(config.follower_mode(), FollowerMode::Forward);
         assert_eq!((config.cluster_peers(), config.join()), (vec![], vec![]));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn three_lines_start_a_cluster() {
+    fn cluster_settings_are_parsed() {
         let line = "--port 7001 --cluster-peers a:7000,a:7001,b:7002@9000 --expect 2 \
                     --cluster-secret s3 --follower-mode REDIRECT --announce-address a:7001@8001 \
                     --peer-port 8001 --cluster-heartbeat-ms 100 --cluster-election-ms 1000";
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_told() {
+    fn conflicting_settings_are_reported() {
         for (line, expected) in [
             (
                 "--join here",

@@ -18,12 +18,12 @@ pub struct Eviction {
 pub struct Policy {
     /// Only keys with an expiry go.
     pub volatile: bool,
-    pub first: First,
+    pub order: EvictionOrder,
 }
 
 /// Which keys go first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum First {
+pub enum EvictionOrder {
     LeastRecentlyUsed,
     LeastFrequentlyUsed,
     Random,
@@ -31,19 +31,31 @@ pub enum First {
     ShortestLived,
 }
 
-const fn policy(volatile: bool, first: First) -> Option<Policy> {
-    Some(Policy { volatile, first })
+const fn policy(volatile: bool, order: EvictionOrder) -> Option<Policy> {
+    Some(Policy { volatile, order })
 }
 
 /// The policies by their names.
 const NAMED: [(&str, Option<Policy>); 8] = [
-    ("volatile-lru", policy(true, First::LeastRecentlyUsed)),
-    ("volatile-lfu", policy(true, First::LeastFrequentlyUsed)),
-    ("volatile-random", policy(true, First::Random)),
-    ("volatile-ttl", policy(true, First::ShortestLived)),
-    ("allkeys-lru", policy(false, First::LeastRecentlyUsed)),
-    ("allkeys-lfu", policy(false, First::LeastFrequentlyUsed)),
-    ("allkeys-random", policy(false, First::Random)),
+    (
+        "volatile-lru",
+        policy(true, EvictionOrder::LeastRecentlyUsed),
+    ),
+    (
+        "volatile-lfu",
+        policy(true, EvictionOrder::LeastFrequentlyUsed),
+    ),
+    ("volatile-random", policy(true, EvictionOrder::Random)),
+    ("volatile-ttl", policy(true, EvictionOrder::ShortestLived)),
+    (
+        "allkeys-lru",
+        policy(false, EvictionOrder::LeastRecentlyUsed),
+    ),
+    (
+        "allkeys-lfu",
+        policy(false, EvictionOrder::LeastFrequentlyUsed),
+    ),
+    ("allkeys-random", policy(false, EvictionOrder::Random)),
     ("noeviction", None),
 ];
 

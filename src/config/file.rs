@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Fatal;
 use crate::glob;
-use crate::limits::{INCLUDES_DEEP_MAX, REFUSALS_SHOWN_MAX};
+use crate::limits::{CONFIG_ERRORS_MAX, INCLUDE_DEPTH_MAX};
 
 use super::redact::{self, redact};
 use super::settings::Config;
-use super::table::{Name, Place};
+use super::table::{DirectiveIndex, Name};
 use super::value::Value;
-use super::{foreign, modules, words};
+use super::{ignored, modules, words};
 
 /// Gives a command another name, or none: `rename-command`. Settings know no commands. An error
 /// says why not.
@@ -23,7 +23,7 @@ pub(super) struct Reader {
     pub config: Config,
     rename: Rename,
     /// Place and reason of each line that was refused.
-    refused: Vec<String>,
+    errors: Vec<String>,
     /// Files include each other: nothing further is read.
     is_circular: bool,
     users: Vec<UserLine>,
@@ -45,7 +45,7 @@ impl Reader {
         Reader {
             config: Config::default(),
             rename,
-            refused: Vec::new(),
+            errors: Vec::new(),
             is_circular: false,
             users: Vec::new(),
         }
@@ -56,13 +56,13 @@ impl Reader {
     /// # Errors
     /// Everything that was refused, a line each.
     pub fn finish(mut self) -> Result<Config, Fatal> {
-        self.settle_users();
-        match self.refused.as_slice() {
+        self.resolve_users();
+        match self.errors.as_slice() {
             [] => Ok(self.config),
             [one] => Err(Fatal::Setup(one.clone())),
             many => {
                 let count = many.len();
-                let lines = many[..count.min(REFUSALS_SHOWN_MAX)].join("\n  ");
+                let lines = many[..count.min(CONFIG_ERRORS_MAX)].join("\n  ");
                 let text = format!("{count} configuration errors:\n  {lines}");
                 Err(Fatal::Setup(text))
             }
@@ -74,9 +74,9 @@ impl Reader {
         match fs::read(path) {
             Ok(bytes) => self.read_text(&bytes, &path.display().to_string(), depth),
             Err(error) => {
-                let shown = redact(&path.to_string_lossy()).into_owned();
-                let error = Fatal::io("reading the configuration file", shown, error);
-                self.refused.push(error.to_string());
+                let redacted = redact(&path.to_string_lossy()).into_owned();
+                let error = Fatal::io("reading the configuration file", redacted, error);
+                self.errors.push(error.to_string());
             }
         }
     }
@@ -95,12 +95,12 @@ impl Reader {
         }
     }
 
-    fn read_line(&mut self, line: &[u8], place: &str, depth: usize) {
+    fn read_line(&mut self, line: &[u8], location: &str, depth: usize) {
         let Some(words) = words::split_bytes(line) else {
             // Not the line itself: it may hold a secret.
             let line = words::to_text(line);
-            let why = format!("unbalanced quotes after '{}'", readable(&line));
-            return self.refuse(place, &why);
+            let reason = format!("unbalanced quotes after '{}'", name_prefix(&line));
+            return self.reject(location, &reason);
         };
         let Some((name, values)) = words.split_first() else {
             return;
@@ -108,42 +108,44 @@ impl Reader {
         let name = words::to_text(name);
         let is_binary = values.iter().any(|word| str::from_utf8(word).is_err());
         match (
-            Place::find(&name).and_then(|one| one.directive().id),
+            DirectiveIndex::find(&name).and_then(|one| one.directive().id),
             values,
         ) {
-            (Some(Name::User), _) => self.add_user(values.to_vec(), place, depth + 1),
+            (Some(Name::User), _) => self.add_user(values.to_vec(), location, depth + 1),
             (Some(Name::Requirepass), [password]) if is_binary => {
                 let password = Value::Bytes(password.clone());
                 self.config.set_value(Name::Requirepass, password);
             }
-            _ if str::from_utf8(line).is_err() => self.refuse(place, "the line is not valid UTF-8"),
+            _ if str::from_utf8(line).is_err() => {
+                self.reject(location, "the line is not valid UTF-8")
+            }
             _ => {
                 if is_binary {
                     let notice = format!("{name} is not UTF-8: its escapes are read as Latin-1");
-                    self.config.note(notice);
+                    self.config.add_notice(notice);
                 }
                 let values: Vec<String> = values.iter().map(|word| words::to_text(word)).collect();
-                self.apply_at(&name, &values, place, depth);
+                self.apply_at(&name, &values, location, depth);
             }
         }
     }
 
-    /// Sets one directive; `place` says where it stood.
-    pub fn apply(&mut self, name: &str, values: &[String], place: &str) {
+    /// Sets one directive; `location` says where it stood.
+    pub fn apply(&mut self, name: &str, values: &[String], location: &str) {
         match name.eq_ignore_ascii_case(Name::User.as_str()) {
-            true => self.add_user(values.iter().cloned().map(Vec::from).collect(), place, 0),
-            false => self.apply_at(name, values, place, 0),
+            true => self.add_user(values.iter().cloned().map(Vec::from).collect(), location, 0),
+            false => self.apply_at(name, values, location, 0),
         }
     }
 
-    fn add_user(&mut self, values: Vec<Vec<u8>>, place: &str, rank: usize) {
+    fn add_user(&mut self, values: Vec<Vec<u8>>, location: &str, rank: usize) {
         // Several words may come as one: `--user "alice on"`.
         let words = match values.as_slice() {
             [one] => words::split_bytes(one),
             _ => Some(values),
         };
         match words {
-            None => self.refuse(place, "'user': unbalanced quotes"),
+            None => self.reject(location, "'user': unbalanced quotes"),
             Some(words) if words.is_empty() => {}
             Some(words) => self.users.push(UserLine { rank, words }),
         }
@@ -151,7 +153,7 @@ impl Reader {
 
     /// Of the lines that name one user, keeps those of the lowest rank. `CONFIG REWRITE` writes every user into
     /// the main file, also those of included files and of the command line.
-    fn settle_users(&mut self) {
+    fn resolve_users(&mut self) {
         let mut lowest: HashMap<&[u8], usize> = HashMap::new();
         for user in &self.users {
             let rank = lowest.entry(&user.words[0]).or_insert(user.rank);
@@ -167,29 +169,32 @@ impl Reader {
         self.config.set_value(Name::User, Value::List(lines));
     }
 
-    fn apply_at(&mut self, name: &str, values: &[String], place: &str, depth: usize) {
+    fn apply_at(&mut self, name: &str, values: &[String], location: &str, depth: usize) {
         if name.eq_ignore_ascii_case("include") {
-            return self.include(values, place, depth);
+            return self.include(values, location, depth);
         }
         if name.eq_ignore_ascii_case("rename-command") {
             let renamed = match values {
                 [old, new] => (self.rename)(old, new),
                 _ => Err("expected a command name and its new name".into()),
             };
-            return self.check(renamed, name, values, place);
+            return self.check(renamed, name, values, location);
         }
         if name.eq_ignore_ascii_case("loadmodule") {
-            return self.skip_module(values, place);
+            return self.skip_module(values, location);
         }
-        let Some(found) = Place::find(name) else {
-            return self.apply_unknown(name, place);
+        let Some(found) = DirectiveIndex::find(name) else {
+            return self.apply_unknown(name, location);
         };
         let directive = found.directive();
         // As in Redis: several words may come as one, `--save "900 1"`.
         let split = match values {
             [one] if directive.takes_many() && !one.is_empty() => {
                 let Some(words) = words::split(one) else {
-                    return self.refuse(place, &format!("'{}': unbalanced quotes", directive.name));
+                    return self.reject(
+                        location,
+                        &format!("'{}': unbalanced quotes", directive.name),
+                    );
                 };
                 Some(words)
             }
@@ -198,7 +203,7 @@ impl Reader {
         let substitute = self.substitute(directive.id, values);
         let values = split.as_deref().or(substitute.as_deref()).unwrap_or(values);
         let assigned = self.config.assign(found, values);
-        self.check(assigned, directive.name, values, place);
+        self.check(assigned, directive.name, values, location);
     }
 
     /// Replaces a value that only Redis has, with a notice.
@@ -206,71 +211,74 @@ impl Reader {
         let (Some(name), [value]) = (name, values) else {
             return None;
         };
-        let (nearest, why) = foreign::substitute(name, value)?;
-        let notice = format!("{name} is '{nearest}' instead of '{value}': {why}");
-        self.config.note(notice);
+        let (nearest, reason) = ignored::substitute(name, value)?;
+        let notice = format!("{name} is '{nearest}' instead of '{value}': {reason}");
+        self.config.add_notice(notice);
         Some(vec![nearest])
     }
 
-    fn skip_module(&mut self, values: &[String], place: &str) {
+    fn skip_module(&mut self, values: &[String], location: &str) {
         match values.first().filter(|path| modules::is_bundled(path)) {
-            Some(path) => self.config.note(format!(
+            Some(path) => self.config.add_notice(format!(
                 "loadmodule {path} has no effect: the module's commands are not supported"
             )),
-            None => self.refuse(place, "'loadmodule': Redis modules are not supported"),
+            None => self.reject(location, "'loadmodule': Redis modules are not supported"),
         }
     }
 
-    fn apply_unknown(&mut self, name: &str, place: &str) {
-        if foreign::is_retired(name) {
+    fn apply_unknown(&mut self, name: &str, location: &str) {
+        if ignored::is_retired(name) {
             let name = name.to_ascii_lowercase();
             let notice = format!("{name} has no effect: only older versions of Redis have it");
-            return self.config.note(notice);
+            return self.config.add_notice(notice);
         }
         if modules::is_setting(&name.to_ascii_lowercase()) {
             let notice = format!("{name} has no effect: modules cannot be loaded");
-            return self.config.note(notice);
+            return self.config.add_notice(notice);
         }
-        let why = if let Some((name, _)) = name.split_once('=') {
-            format!("write '{0} value' in place of '{0}=value'", readable(name))
+        let reason = if let Some((name, _)) = name.split_once('=') {
+            format!(
+                "write '{0} value' in place of '{0}=value'",
+                name_prefix(name)
+            )
         } else {
-            let shown = readable(name);
-            format!("unknown directive '{shown}'{}", advice(name))
+            let redacted = name_prefix(name);
+            format!("unknown directive '{redacted}'{}", suggestion(name))
         };
-        self.refuse(place, &why);
+        self.reject(location, &reason);
     }
 
-    fn check(&mut self, result: Result<(), String>, name: &str, values: &[String], place: &str) {
-        if let Err(why) = result {
+    fn check(&mut self, result: Result<(), String>, name: &str, values: &[String], location: &str) {
+        if let Err(reason) = result {
             let line = redact::line(name, values);
-            self.refuse(place, &format!("'{line}': {why}"));
+            self.reject(location, &format!("'{line}': {reason}"));
         }
     }
 
-    fn refuse(&mut self, place: &str, why: &str) {
-        self.refused.push(format!("{place}: {why}"));
+    fn reject(&mut self, location: &str, reason: &str) {
+        self.errors.push(format!("{location}: {reason}"));
     }
 
-    fn include(&mut self, paths: &[String], place: &str, depth: usize) {
+    fn include(&mut self, paths: &[String], location: &str, depth: usize) {
         match paths {
-            [path] if depth < INCLUDES_DEEP_MAX => {
+            [path] if depth < INCLUDE_DEPTH_MAX => {
                 for path in expand(path) {
                     self.read_file(&path, depth + 1);
                 }
             }
             [_] => {
                 self.is_circular = true;
-                let why = format!("includes are nested more than {INCLUDES_DEEP_MAX} deep");
-                self.refuse(place, &why);
+                let reason = format!("includes are nested more than {INCLUDE_DEPTH_MAX} deep");
+                self.reject(location, &reason);
             }
-            _ => self.refuse(place, "include takes one path"),
+            _ => self.reject(location, "include takes one path"),
         }
     }
 }
 
 /// What stands in a directive's place, up to where it is no name any more: somebody may have
 /// written a secret right behind it.
-fn readable(word: &str) -> &str {
+fn name_prefix(word: &str) -> &str {
     let in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     word.split(|c| !in_name(c)).next().unwrap_or_default()
 }
@@ -305,10 +313,10 @@ fn expand(path: &str) -> Vec<PathBuf> {
 }
 
 /// What to say about an unknown name: the nearest known one, when one is near.
-fn advice(name: &str) -> String {
+fn suggestion(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
-    Place::all()
-        .map(|place| place.directive().name)
+    DirectiveIndex::all()
+        .map(|entry| entry.directive().name)
         .map(|name| (distance(&lower, name), name))
         .min()
         .filter(|(distance, _)| *distance <= lower.len().div_ceil(2))
@@ -352,11 +360,11 @@ mod tests {
     use crate::config::Name;
 
     #[test]
-    fn the_nearest_name_is_told() {
+    fn the_closest_name_is_suggested() {
         assert_eq!(distance("kitten", "sitting"), 3);
-        assert_eq!(advice("durabilty"), "; did you mean 'durability'?");
-        assert_eq!(advice("prot"), "; did you mean 'port'?");
-        assert_eq!(advice("zzzzzzzz"), "; see --help");
+        assert_eq!(suggestion("durabilty"), "; did you mean 'durability'?");
+        assert_eq!(suggestion("prot"), "; did you mean 'port'?");
+        assert_eq!(suggestion("zzzzzzzz"), "; see --help");
     }
 
     #[test]
@@ -412,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn files_include_files() {
+    fn includes_expand_globs_and_reject_cycles() {
         let folder = std::env::temp_dir().join(format!("quorate-config-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(folder.join("parts")).unwrap();

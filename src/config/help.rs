@@ -109,10 +109,10 @@ pub fn text(tools: &str) -> String {
 pub fn entries() -> Vec<Entry> {
     let (mut entries, mut section) = (Vec::new(), "");
     for directive in DIRECTIVES {
-        let begun = SECTIONS
+        let new_section = SECTIONS
             .iter()
             .find(|(_, first)| Some(*first) == directive.id);
-        section = begun.map_or(section, |(heading, _)| heading);
+        section = new_section.map_or(section, |(heading, _)| heading);
         entries.push(entry(directive, section));
     }
     entries.extend(UNLISTED.map(|(name, range, summary)| Entry {
@@ -140,8 +140,10 @@ fn entry(directive: &Directive, section: &'static str) -> Entry {
         _ => Vec::new(),
     };
     let (range, description) = match directive.effect {
-        Effect::Only(why) | Effect::Fixed(why) => (default.into(), format!("{help} Fixed: {why}.")),
-        Effect::Ignored(why) => (directive.range(), format!("{help} No effect: {why}.")),
+        Effect::Only(reason) | Effect::Fixed(reason) => {
+            (default.into(), format!("{help} Fixed: {reason}."))
+        }
+        Effect::Ignored(reason) => (directive.range(), format!("{help} No effect: {reason}.")),
         _ => (directive.range(), format!("{help} Default: {default}")),
     };
     Entry {

@@ -119,8 +119,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_shown_as_redis_does() {
-        for (text, shown) in [
+    fn classes_format_as_in_redis() {
+        for (text, expected) in [
             ("", ""),
             ("KEA", "AKE"),
             ("AKEmn", "AnKEm"),
@@ -128,8 +128,8 @@ mod tests {
             ("g$lshzxetdE", "AE"),
         ] {
             let events: KeyspaceEvents = text.parse().unwrap();
-            assert_eq!(events.to_string(), shown);
-            assert_eq!(shown.parse(), Ok(events));
+            assert_eq!(events.to_string(), expected);
+            assert_eq!(expected.parse(), Ok(events));
         }
         assert!("KQ".parse::<KeyspaceEvents>().is_err());
     }

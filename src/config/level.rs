@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_read_back() {
+    fn levels_round_trip() {
         for name in Durability::NAMES {
             assert_eq!(Durability::parse(name).unwrap().to_string(), name);
         }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_and_nonsense() {
+    fn aliases_parse_and_invalid_levels_do_not() {
         assert_eq!(Consistency::parse(&["Eventual"]), Some(Consistency::Stale));
         assert_eq!(
             Consistency::parse(&["STRONG"]),

@@ -26,7 +26,7 @@ use super::typed::LogLevel;
 const VARIABLE: &str = "QUORATE_LOG";
 
 /// The process' log: there is one, as its `tracing` subscriber.
-static KEPT: OnceLock<Logging> = OnceLock::new();
+static GLOBAL: OnceLock<Logging> = OnceLock::new();
 
 /// The installed log, to change its level.
 pub struct Logging {
@@ -80,15 +80,15 @@ impl Logging {
         })
     }
 
-    /// Keeps the handle for the life of the process, so that [`Logging::follow`] finds it.
-    pub fn keep(self) {
+    /// Keeps the handle for the life of the process, so that [`Logging::set_global_level`] finds it.
+    pub fn make_global(self) {
         // A second one is dropped: the first goes on.
-        let _ = KEPT.set(self);
+        let _ = GLOBAL.set(self);
     }
 
     /// Changes the level of the log that was kept, if one was.
-    pub fn follow(level: LogLevel) {
-        if let Some(logging) = KEPT.get() {
+    pub fn set_global_level(level: LogLevel) {
+        if let Some(logging) = GLOBAL.get() {
             logging.set_level(level);
         }
     }
@@ -143,10 +143,10 @@ impl LogFile {
 impl Write for LogFile {
     /// Called once for each line. Looking at the name costs less than the write does.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let is_there = fs::metadata(&self.path).is_ok_and(|found| id(&found) == self.id);
+        let is_current = fs::metadata(&self.path).is_ok_and(|found| id(&found) == self.id);
         // Where there can be no new one, the old one goes on.
-        if !is_there && let Ok(fresh) = LogFile::open(&self.path) {
-            *self = fresh;
+        if !is_current && let Ok(reopened) = LogFile::open(&self.path) {
+            *self = reopened;
         }
         self.file.write(bytes)
     }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotated_file_is_opened_anew() {
+    fn a_rotated_file_is_reopened() {
         let path = std::env::temp_dir().join(format!("quorate-logfile-{}", std::process::id()));
         let moved = path.with_extension("1");
         let mut log = LogFile::open(&path).unwrap();

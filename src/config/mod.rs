@@ -17,8 +17,8 @@ mod cluster;
 mod directive;
 mod eviction;
 mod file;
-mod foreign;
 pub mod help;
+mod ignored;
 mod keyspace_events;
 mod level;
 mod logging;
@@ -38,7 +38,7 @@ mod value;
 pub mod words;
 
 pub use cluster::FollowerMode;
-pub use eviction::{Eviction, First, Policy};
+pub use eviction::{Eviction, EvictionOrder, Policy};
 pub use file::Rename;
 pub use keyspace_events::{EventClass, KeyspaceEvents};
 pub use level::{Consistency, Durability};

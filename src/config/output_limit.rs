@@ -17,7 +17,7 @@ pub struct OutputLimit {
 impl OutputLimit {
     /// Whether a client with so many unread bytes is closed at once.
     #[inline]
-    pub fn is_passed(&self, bytes: usize) -> bool {
+    pub fn is_exceeded(&self, bytes: usize) -> bool {
         self.hard_bytes > 0 && bytes as u64 > self.hard_bytes
     }
 }

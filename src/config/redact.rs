@@ -24,22 +24,22 @@ const HIDDEN: &[&str] = &[
 /// Directives that take URLs: `CONFIG GET` shows them without credentials.
 const WITH_URLS: &[&str] = &["backup-dir", "discover"];
 
-fn is_among(names: &[&str], name: &[u8]) -> bool {
+fn contains_name(names: &[&str], name: &[u8]) -> bool {
     let mut names = names.iter();
     names.any(|one| one.as_bytes().eq_ignore_ascii_case(name))
 }
 
 pub(super) fn is_hidden(name: &str) -> bool {
-    is_among(HIDDEN, name.as_bytes())
+    contains_name(HIDDEN, name.as_bytes())
 }
 
 pub(super) fn takes_urls(name: &str) -> bool {
-    is_among(WITH_URLS, name.as_bytes())
+    contains_name(WITH_URLS, name.as_bytes())
 }
 
 /// Whether the value of a directive of this name, in any case, may hold a secret.
 pub fn is_secret(name: &[u8]) -> bool {
-    is_among(HIDDEN, name) || is_among(WITH_URLS, name)
+    contains_name(HIDDEN, name) || contains_name(WITH_URLS, name)
 }
 
 /// A URL without its credentials and query, or an `exec:` source without arguments. Other text is unchanged.
@@ -89,7 +89,7 @@ pub(super) fn line(name: &str, values: &[String]) -> String {
     // A renamed command is protected by its new name.
     let is_renamed = name.eq_ignore_ascii_case("rename-command");
     for (at, value) in values.iter().enumerate() {
-        if is_secret(name.as_bytes()) || (is_renamed && at > 0) || may_begin_secret(value) {
+        if is_secret(name.as_bytes()) || (is_renamed && at > 0) || may_start_secret(value) {
             return format!("{line} {REDACTED}");
         }
         line = format!("{line} {}", words::quote(value));
@@ -98,7 +98,7 @@ pub(super) fn line(name: &str, values: &[String]) -> String {
 }
 
 /// Whether a word is a URL, or names a secret directive: a missing newline or dash makes that a value.
-pub(super) fn may_begin_secret(word: &str) -> bool {
+pub(super) fn may_start_secret(word: &str) -> bool {
     let mut names = word.split([' ', '=']);
     word.contains("://")
         || redact(word) != word
@@ -110,9 +110,9 @@ pub fn redact_arguments(message: &str, args: &[String]) -> String {
     let mut message = message.to_string();
     // A password is replaced only with its context, as it may be as short as a letter.
     let mut hide = |before: &str, secret: &str, after: &str| {
-        for shown in [secret, words::quote(secret).trim_matches('"')] {
+        for form in [secret, words::quote(secret).trim_matches('"')] {
             for quote in ["", "\""].iter().filter(|_| !secret.is_empty()) {
-                let quoted = format!("{before}{quote}{shown}{quote}{after}");
+                let quoted = format!("{before}{quote}{form}{quote}{after}");
                 message = message.replace(&quoted, &format!("{before}***{after}"));
             }
         }

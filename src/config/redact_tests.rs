@@ -1,8 +1,8 @@
 use super::*;
 use crate::config::Config;
 use crate::config::directive::Kind;
-use crate::config::foreign::ALIASES;
-use crate::config::table::Place;
+use crate::config::ignored::ALIASES;
+use crate::config::table::DirectiveIndex;
 
 const SECRET: &str = "s3cret";
 
@@ -36,7 +36,9 @@ const PUBLIC: &str = "\
 
 fn names() -> impl Iterator<Item = &'static str> {
     let aliases = ALIASES.iter().map(|(alias, _)| *alias);
-    Place::all().map(|one| one.directive().name).chain(aliases)
+    DirectiveIndex::all()
+        .map(|one| one.directive().name)
+        .chain(aliases)
 }
 
 /// Everything that reading a line, and setting it at runtime, shows to anybody.
@@ -54,7 +56,7 @@ fn outputs(name: &str, value: &str) -> String {
 #[test]
 fn every_text_setting_is_classified() {
     let is_text = |kind| matches!(kind, Kind::Text | Kind::List | Kind::Lines);
-    let texts = Place::all().map(Place::directive);
+    let texts = DirectiveIndex::all().map(DirectiveIndex::directive);
     let texts = texts.filter(|one| is_text(one.kind)).map(|one| one.name);
     let public: Vec<&str> = texts.filter(|name| !is_secret(name.as_bytes())).collect();
     assert_eq!(public, Vec::from_iter(PUBLIC.split_whitespace()));
@@ -78,14 +80,14 @@ fn no_setting_shows_a_secret() {
             values.extend([SECRET, "s3cret s3cret", "\"s3cret"].map(String::from));
         }
         let is_free = |kind| matches!(kind, Kind::Addresses(_)) || is_secret(name.as_bytes());
-        let urls = match is_free(Place::find(name).unwrap().directive().kind) {
+        let urls = match is_free(DirectiveIndex::find(name).unwrap().directive().kind) {
             true => URLS,
             false => &URLS[..1],
         };
         values.extend(urls.iter().map(ToString::to_string));
         for value in values {
-            let shown = outputs(name, &value);
-            assert!(!shown.contains(SECRET), "{name} {value}: {shown}");
+            let output = outputs(name, &value);
+            assert!(!output.contains(SECRET), "{name} {value}: {output}");
         }
     }
 }
@@ -107,7 +109,7 @@ fn lines_outside_the_table_show_no_secret() {
 }
 
 #[test]
-fn redaction_keeps_what_is_public() {
+fn redaction_keeps_the_public_parts() {
     for (text, expected) in [
         ("nats://me:pw@host:1/a", "nats://(redacted)@host:1/a"),
         ("tls://host/a?key-pass=pw", "tls://host/a?(redacted)"),
@@ -133,9 +135,15 @@ fn a_redacted_value_can_be_written_back_and_is_rewritten_in_full() {
     let line = "discover nats://me:s3cret@host/nodes dns:name@::1\n";
     let mut config = Config::default();
     config.read_text(line).unwrap();
-    let shown = config.get("discover").remove(0).1;
-    assert_eq!(shown, "nats://(redacted)@host/nodes dns:name@::1");
-    assert!(config.set(&[("discover", &shown)]).unwrap().own.is_empty());
+    let output = config.get("discover").remove(0).1;
+    assert_eq!(output, "nats://(redacted)@host/nodes dns:name@::1");
+    assert!(
+        config
+            .set(&[("discover", &output)])
+            .unwrap()
+            .local
+            .is_empty()
+    );
     assert_eq!(config.rewritten(line), line);
 }
 

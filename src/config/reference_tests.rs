@@ -1,11 +1,11 @@
 //! Renders `docs/configuration.md` from the table of directives.
 
 use super::directive::{Directive, Effect, Kind};
-use super::foreign::{ALIASES, FOREIGN};
+use super::ignored::{ALIASES, IGNORED};
 use super::table::{DIRECTIVES, SECTIONS};
 use super::value::format_memory;
 
-const INTRODUCTION: &str = "\
+const PREAMBLE: &str = "\
 # Configuration
 
 Generated from `src/config/table.rs` by `scripts/fix`; do not edit.
@@ -75,9 +75,9 @@ fn values(directive: &Directive) -> String {
 /// Why a directive changes nothing, if so.
 fn reason(directive: &Directive) -> Option<String> {
     match directive.effect {
-        Effect::Only(why) => Some(format!("Other values are refused: {why}.")),
-        Effect::Fixed(why) => Some(format!("Fixed: {why}.")),
-        Effect::Ignored(why) => Some(format!("Ignored: {why}.")),
+        Effect::Only(explanation) => Some(format!("Other values are refused: {explanation}.")),
+        Effect::Fixed(explanation) => Some(format!("Fixed: {explanation}.")),
+        Effect::Ignored(explanation) => Some(format!("Ignored: {explanation}.")),
         _ => None,
     }
 }
@@ -98,7 +98,7 @@ fn row(directive: &Directive) -> String {
 
 #[test]
 fn golden_page_is_current() {
-    let mut page = INTRODUCTION.to_string();
+    let mut page = PREAMBLE.to_string();
     for directive in DIRECTIVES {
         if let Some((heading, _)) = SECTIONS.iter().find(|one| Some(one.1) == directive.id) {
             page += &format!("\n## {heading}\n\n");
@@ -109,15 +109,15 @@ fn golden_page_is_current() {
     }
     page += REDIS_FILES;
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
-    for directive in FOREIGN {
-        let why = reason(directive).unwrap();
-        match groups.iter_mut().find(|group| group.0 == why) {
+    for directive in IGNORED {
+        let explanation = reason(directive).unwrap();
+        match groups.iter_mut().find(|group| group.0 == explanation) {
             Some(group) => group.1.push(directive.name),
-            None => groups.push((why, vec![directive.name])),
+            None => groups.push((explanation, vec![directive.name])),
         }
     }
-    for (why, names) in groups {
-        page += &format!("| `{}` | {why} |\n", names.join("`, `"));
+    for (explanation, names) in groups {
+        page += &format!("| `{}` | {explanation} |\n", names.join("`, `"));
     }
     page += "\n## Aliases\n\n| Alias | Directive |\n|---|---|\n";
     for (alias, name) in ALIASES {

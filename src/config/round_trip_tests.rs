@@ -40,7 +40,7 @@ fn any_bytes_are_quoted_into_one_word() {
 }
 
 #[test]
-fn any_values_that_are_accepted_read_back() {
+fn arbitrary_accepted_values_round_trip() {
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
         let password = words::quote(arbitrary(&mut random));
@@ -61,11 +61,15 @@ fn any_values_that_are_accepted_read_back() {
         }
         assert!(names.len() > 20);
         let written = config.rewritten_bytes(&old);
-        let again = read(&written).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        let reparsed = read(&written).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
         for name in names {
-            assert_eq!(again.value(name), config.value(name), "seed {seed}: {name}");
+            assert_eq!(
+                reparsed.value(name),
+                config.value(name),
+                "seed {seed}: {name}"
+            );
         }
-        assert_eq!(again.rewritten_bytes(&written), written, "seed {seed}");
+        assert_eq!(reparsed.rewritten_bytes(&written), written, "seed {seed}");
     }
 }
 
@@ -114,7 +118,7 @@ fn aliases_of_valkey_are_the_same_settings() {
 }
 
 #[test]
-fn what_is_unsupported_and_harmless_gets_a_notice() {
+fn harmless_unsupported_directives_produce_a_notice() {
     for (line, notice) in [
         (
             "loadmodule ./modules/rejson.so",
@@ -141,8 +145,8 @@ fn what_is_unsupported_and_harmless_gets_a_notice() {
 }
 
 #[test]
-fn what_may_restrict_access_and_is_not_enforced_is_refused() {
-    for (line, why) in [
+fn unenforced_access_restrictions_are_rejected() {
+    for (line, reason) in [
         ("tls-auth-clients-user CN", "only 'off' is supported"),
         ("tls-auth-clients-user URI", "only 'off' is supported"),
         (
@@ -152,14 +156,14 @@ fn what_may_restrict_access_and_is_not_enforced_is_refused() {
         ("ts-port 6380", "did you mean 'tls-port'"),
     ] {
         let error = read(line.as_bytes()).unwrap_err();
-        assert!(error.contains(why), "{line}: {error}");
+        assert!(error.contains(reason), "{line}: {error}");
     }
-    let asked = Config::default().set(&[("tls-auth-clients-user", "CN")]);
-    assert!(asked.is_err());
+    let result = Config::default().set(&[("tls-auth-clients-user", "CN")]);
+    assert!(result.is_err());
 }
 
 #[test]
-fn an_address_is_one_field() {
+fn an_address_with_a_separator_character_is_rejected() {
     let error = read(br#"announce-address "a\x1cb:1""#).unwrap_err();
     assert!(error.contains("cannot contain whitespace"), "{error}");
 }

@@ -6,33 +6,33 @@ use std::path::{Path, PathBuf};
 use crate::glob;
 
 use super::directive::Effect;
-use super::foreign::ALIASES;
+use super::ignored::ALIASES;
 use super::level::Durability;
 use super::redact::{is_hidden, is_secret, redact, takes_urls};
-use super::table::{DIRECTIVES, Name, Place, defaults};
+use super::table::{DIRECTIVES, DirectiveIndex, Name, defaults};
 use super::value::Value;
 use super::words;
 
 /// Every setting of a node. Plain data: each core keeps a copy, and the node spreads changes.
 #[derive(Clone, PartialEq)]
 pub struct Config {
-    /// By [`Place`].
+    /// By [`DirectiveIndex`].
     values: Vec<Value>,
     /// The file that it was read from, absolute; what `CONFIG REWRITE` writes.
     file: Option<PathBuf>,
     /// Settings that were taken and do not do what they say, with the reason.
     notices: Vec<String>,
     /// See [`Config::lines_for_all`].
-    lines_for_all: Vec<(String, String)>,
+    cluster_lines: Vec<(String, String)>,
 }
 
 /// What a `CONFIG SET` comes to: one of the three is there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Changes {
     /// The node's settings that it changed, each once.
-    pub own: Vec<Name>,
+    pub local: Vec<Name>,
     /// Settings of the whole cluster that it asks for, with their values: for the catalog.
-    pub for_all: Vec<(String, String)>,
+    pub cluster_wide: Vec<(String, String)>,
     /// The password that the default user is to have; empty: it is to need none.
     pub password: Option<String>,
 }
@@ -41,7 +41,7 @@ pub struct Changes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetError {
     Unknown(String),
-    Refused { name: String, why: String },
+    Refused { name: String, reason: String },
 }
 
 impl fmt::Display for SetError {
@@ -51,9 +51,9 @@ impl fmt::Display for SetError {
                 f,
                 "Unknown option or number of arguments for CONFIG SET - '{name}'"
             ),
-            SetError::Refused { name, why } => write!(
+            SetError::Refused { name, reason } => write!(
                 f,
-                "CONFIG SET failed (possibly related to argument '{name}') - {why}"
+                "CONFIG SET failed (possibly related to argument '{name}') - {reason}"
             ),
         }
     }
@@ -62,7 +62,7 @@ impl fmt::Display for SetError {
 impl std::error::Error for SetError {}
 
 /// They name files: whoever sets one has it read again, though the name may be the same.
-const READ_AGAIN: [Name; 5] = [
+const RELOAD_ON_SET: [Name; 5] = [
     Name::TlsCertFile,
     Name::TlsKeyFile,
     Name::TlsKeyFilePass,
@@ -83,7 +83,7 @@ impl Default for Config {
             values: defaults(),
             file: None,
             notices: Vec::new(),
-            lines_for_all: Vec::new(),
+            cluster_lines: Vec::new(),
         }
     }
 }
@@ -93,27 +93,30 @@ impl Config {
     ///
     /// # Errors
     /// What is wrong; nothing is changed then.
-    pub(super) fn assign(&mut self, place: Place, words: &[String]) -> Result<(), String> {
-        let directive = place.directive();
-        let current = &self.values[place.index()];
-        let value = directive.read(words, current)?;
+    pub(super) fn assign(&mut self, index: DirectiveIndex, words: &[String]) -> Result<(), String> {
+        let directive = index.directive();
+        let current = &self.values[index.as_usize()];
+        let value = directive.parse(words, current)?;
         match directive.effect {
-            Effect::Only(why) if value != *current => {
-                return Err(format!("only '{}' is supported: {why}", current.show()));
+            Effect::Only(reason) if value != *current => {
+                return Err(format!(
+                    "only '{}' is supported: {reason}",
+                    current.format()
+                ));
             }
-            Effect::Fixed(why) if value != *current => {
-                let notice = format!("{} stays '{}': {why}", directive.name, current.show());
-                self.note(notice);
+            Effect::Fixed(reason) if value != *current => {
+                let notice = format!("{} stays '{}': {reason}", directive.name, current.format());
+                self.add_notice(notice);
                 return Ok(());
             }
-            Effect::Ignored(why) if value != *current => {
-                self.note(format!("{} has no effect: {why}", directive.name));
+            Effect::Ignored(reason) if value != *current => {
+                self.add_notice(format!("{} has no effect: {reason}", directive.name));
             }
             Effect::Cluster => {
-                self.lines_for_all
+                self.cluster_lines
                     .retain(|(name, _)| name != directive.name);
-                let line = (directive.name.to_string(), value.show());
-                self.lines_for_all.push(line);
+                let line = (directive.name.to_string(), value.format());
+                self.cluster_lines.push(line);
                 return Ok(());
             }
             _ if directive.id == Some(Name::Appendfsync) => {
@@ -122,12 +125,12 @@ impl Config {
             }
             _ => {}
         }
-        self.values[place.index()] = value;
+        self.values[index.as_usize()] = value;
         Ok(())
     }
 
     /// Remembers what the start is to say of a setting, once.
-    pub(super) fn note(&mut self, notice: String) {
+    pub(super) fn add_notice(&mut self, notice: String) {
         if !self.notices.contains(&notice) {
             self.notices.push(notice);
         }
@@ -136,16 +139,18 @@ impl Config {
     /// What the file and the command line say of settings that belong to the whole cluster, as
     /// `CONFIG GET` would show it. They do not change what this holds, see [`Config::follow`].
     pub fn lines_for_all(&self) -> &[(String, String)] {
-        &self.lines_for_all
+        &self.cluster_lines
     }
 
     /// Takes over the settings of the whole cluster, as the catalog has them.
     pub fn follow<'s>(&mut self, settings: impl Iterator<Item = (&'s str, String)>) {
         for (name, text) in settings {
-            if let Some(place) = Place::find(name)
-                && let Ok(value) = place.directive().read(&[text], &self.values[place.index()])
+            if let Some(index) = DirectiveIndex::find(name)
+                && let Ok(value) = index
+                    .directive()
+                    .parse(&[text], &self.values[index.as_usize()])
             {
-                self.values[place.index()] = value;
+                self.values[index.as_usize()] = value;
             }
         }
     }
@@ -153,7 +158,7 @@ impl Config {
     /// `appendfsync` is another name of `durability`: it has no value of its own.
     fn set_appendfsync(&mut self, value: &Value) {
         let current = self.durability();
-        let level = match value.show().as_str() {
+        let level = match value.format().as_str() {
             // `all` is `always` and more.
             "always" => current.max(Durability::High),
             "everysec" => Durability::Medium,
@@ -162,33 +167,33 @@ impl Config {
         self.values[Name::Durability as usize] = Value::Durability(level);
         if level < Durability::High {
             // A file made for Redis says so by default; nobody may lose a promise unnoticed.
-            let notice = format!("appendfsync {} means durability {level}", value.show());
-            self.note(notice);
+            let notice = format!("appendfsync {} means durability {level}", value.format());
+            self.add_notice(notice);
         }
     }
 
     /// The value of one directive, as `CONFIG GET` shows it where it is no secret.
     pub fn show(&self, name: Name) -> String {
-        self.show_at(name.into())
+        self.format_value(name.into())
     }
 
-    fn show_at(&self, place: Place) -> String {
-        match place.directive().id {
+    fn format_value(&self, index: DirectiveIndex) -> String {
+        match index.directive().id {
             Some(Name::Appendfsync) => self.durability().as_appendfsync().into(),
-            _ => self.values[place.index()].show(),
+            _ => self.values[index.as_usize()].format(),
         }
     }
 
     /// A value for clients: empty if it is a secret, and URLs without their credentials.
-    fn show_redacted(&self, place: Place) -> String {
-        let name = place.directive().name;
-        match &self.values[place.index()] {
+    fn format_redacted(&self, index: DirectiveIndex) -> String {
+        let name = index.directive().name;
+        match &self.values[index.as_usize()] {
             _ if is_hidden(name) => String::new(),
             Value::List(urls) if takes_urls(name) => {
                 Vec::from_iter(urls.iter().map(|url| redact(url))).join(" ")
             }
             Value::Text(url) if takes_urls(name) => redact(url).into_owned(),
-            _ => self.show_at(place),
+            _ => self.format_value(index),
         }
     }
 
@@ -198,14 +203,14 @@ impl Config {
         // One that is too long is the name of nothing.
         let pattern = glob::Pattern::new(pattern.as_bytes(), true);
         let matches = |name| pattern.as_ref().is_ok_and(|one| one.matches_name(name));
-        let present = Place::all().map(|place| (place.directive().name, place));
-        let older = ALIASES
+        let canonical = DirectiveIndex::all().map(|index| (index.directive().name, index));
+        let aliases = ALIASES
             .iter()
-            .filter_map(|(old, _)| Some((*old, Place::find(old)?)));
-        present
-            .chain(older)
+            .filter_map(|(old, _)| Some((*old, DirectiveIndex::find(old)?)));
+        canonical
+            .chain(aliases)
             .filter(|(name, _)| matches(name))
-            .map(|(name, place)| (name.to_string(), self.show_redacted(place)))
+            .map(|(name, index)| (name.to_string(), self.format_redacted(index)))
             .collect()
     }
 
@@ -231,24 +236,24 @@ impl Config {
     /// The first that cannot be set; nothing is changed then.
     pub fn set(&mut self, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
         let mut next = self.clone();
-        let mut named: Vec<Place> = Vec::new();
-        let (mut for_all, mut password) = (Vec::new(), None);
+        let mut seen: Vec<DirectiveIndex> = Vec::new();
+        let (mut cluster_wide, mut password) = (Vec::new(), None);
         for &(name, text) in pairs {
-            let Some(place) = Place::find(name) else {
+            let Some(index) = DirectiveIndex::find(name) else {
                 return Err(SetError::Unknown(name.into()));
             };
-            let refused = |why: String| SetError::Refused {
+            let refused = |reason: String| SetError::Refused {
                 name: name.into(),
-                why,
+                reason,
             };
-            if named.contains(&place) {
+            if seen.contains(&index) {
                 return Err(refused("duplicate parameter".into()));
             }
-            named.push(place);
-            let directive = place.directive();
+            seen.push(index);
+            let directive = index.directive();
             let is_redacted = is_secret(directive.name.as_bytes());
             let is_password = matches!(directive.effect, Effect::Users);
-            if is_redacted && !is_password && text == self.show_redacted(place) {
+            if is_redacted && !is_password && text == self.format_redacted(index) {
                 // What `CONFIG GET` shows of it, written back.
                 continue;
             }
@@ -257,35 +262,38 @@ impl Config {
             } else {
                 vec![text.to_string()]
             };
-            let current = &next.values[place.index()];
-            let value = directive.read(&words, current).map_err(refused)?;
+            let current = &next.values[index.as_usize()];
+            let value = directive.parse(&words, current).map_err(refused)?;
             let is_new = value != *current;
             match directive.effect {
-                Effect::Cluster => for_all.push((directive.name.to_string(), value.show())),
+                Effect::Cluster => cluster_wide.push((directive.name.to_string(), value.format())),
                 Effect::Users => {
-                    password = Some(value.show());
+                    password = Some(value.format());
                     // `CONFIG REWRITE` must not write the previous password.
-                    next.values[place.index()] = value;
+                    next.values[index.as_usize()] = value;
                 }
                 Effect::Start if is_new => {
                     return Err(refused("can't set immutable config".into()));
                 }
-                Effect::Fixed(why) if is_new => {
-                    return Err(refused(format!("it stays '{}': {why}", current.show())));
+                Effect::Fixed(reason) if is_new => {
+                    return Err(refused(format!(
+                        "it stays '{}': {reason}",
+                        current.format()
+                    )));
                 }
-                Effect::Ignored(why) if is_new => {
-                    return Err(refused(format!("it has no effect: {why}")));
+                Effect::Ignored(reason) if is_new => {
+                    return Err(refused(format!("it has no effect: {reason}")));
                 }
-                _ => next.assign(place, &words).map_err(refused)?,
+                _ => next.assign(index, &words).map_err(refused)?,
             }
         }
-        if let Some((name, _)) = for_all.first()
+        if let Some((name, _)) = cluster_wide.first()
             && password.is_some()
         {
             // All or none: these two are not changed in one step.
             return Err(SetError::Refused {
                 name: name.clone(),
-                why: "requirepass must be set in a separate CONFIG SET".into(),
+                reason: "requirepass must be set in a separate CONFIG SET".into(),
             });
         }
         let changed = DIRECTIVES
@@ -294,16 +302,16 @@ impl Config {
             .filter_map(|directive| directive.id)
             .filter(|&name| {
                 let text = next.show(name);
-                let is_read_again = READ_AGAIN.contains(&name) && named.contains(&name.into());
-                (is_read_again && !text.is_empty()) || self.show(name) != text
+                let needs_reload = RELOAD_ON_SET.contains(&name) && seen.contains(&name.into());
+                (needs_reload && !text.is_empty()) || self.show(name) != text
             })
             .collect();
         // Notices are for the start.
         next.notices.clone_from(&self.notices);
         *self = next;
         Ok(Changes {
-            own: changed,
-            for_all,
+            local: changed,
+            cluster_wide,
             password,
         })
     }

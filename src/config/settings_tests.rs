@@ -8,7 +8,7 @@ use crate::config::{Consistency, LogBackend, LogLevel, RaftCore};
 fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<Vec<String>, String> {
     config
         .set(pairs)
-        .map(|changes| changes.own.iter().map(Name::to_string).collect())
+        .map(|changes| changes.local.iter().map(Name::to_string).collect())
         .map_err(|error| error.to_string())
 }
 
@@ -43,7 +43,7 @@ fn every_accessor_reads_its_default() {
 }
 
 #[test]
-fn a_core_list_says_how_many() {
+fn core_list_sets_the_default_core_count() {
     let mut config = Config::default();
     config.read_text("core-list 4-7").unwrap();
     assert_eq!(
@@ -55,10 +55,10 @@ fn a_core_list_says_how_many() {
 }
 
 #[test]
-fn redis_benchmark_is_told_the_truth() {
+fn redis_persistence_settings_reflect_the_durability_level() {
     let mut config = Config::default();
-    let ask = |config: &Config| (config.show(Name::Save), config.show(Name::Appendonly));
-    assert_eq!(ask(&config), (String::new(), "yes".into()));
+    let persistence = |config: &Config| (config.show(Name::Save), config.show(Name::Appendonly));
+    assert_eq!(persistence(&config), (String::new(), "yes".into()));
     for (level, appendfsync) in [
         ("low", "no"),
         ("medium", "everysec"),
@@ -82,11 +82,11 @@ fn redis_benchmark_is_told_the_truth() {
     );
     assert!(set(&mut config, &[("save", "900 1")]).is_err());
     config.read_text("save 900 1\nappendonly no").unwrap();
-    assert_eq!(ask(&config), (String::new(), "yes".into()));
+    assert_eq!(persistence(&config), (String::new(), "yes".into()));
 }
 
 #[test]
-fn patterns_are_globs_in_any_case() {
+fn config_get_patterns_are_case_insensitive_globs() {
     let config = Config::default();
     let names = |pattern: &str| -> Vec<String> {
         config
@@ -99,19 +99,22 @@ fn patterns_are_globs_in_any_case() {
     assert_eq!(names("Max[c]*"), ["maxclients"]);
     assert_eq!(names("*-priority"), ["replica-priority", "slave-priority"]);
     assert_eq!(names("nosuch"), [""; 0]);
-    assert_eq!(names("*").len(), Place::all().count() + ALIASES.len());
+    assert_eq!(
+        names("*").len(),
+        DirectiveIndex::all().count() + ALIASES.len()
+    );
     assert_eq!(config.get_any(["port", "p?rt", "bind"]).len(), 2);
 }
 
 #[test]
-fn refusals_are_redis_texts() {
-    let failed = |name: &str, why: &str| {
+fn config_set_errors_use_the_redis_format() {
+    let failed = |name: &str, reason: &str| {
         Err(format!(
-            "CONFIG SET failed (possibly related to argument '{name}') - {why}"
+            "CONFIG SET failed (possibly related to argument '{name}') - {reason}"
         ))
     };
     let mut config = Config::default();
-    for (pairs, name, why) in [
+    for (pairs, name, reason) in [
         (
             &[("maxclients", "0")][..],
             "maxclients",
@@ -169,7 +172,7 @@ fn refusals_are_redis_texts() {
             "it has no effect: replicas are members of the Raft group",
         ),
     ] {
-        assert_eq!(set(&mut config, pairs), failed(name, why));
+        assert_eq!(set(&mut config, pairs), failed(name, reason));
     }
     assert_eq!(
         set(&mut config, &[("timeout", "5"), ("foo", "1")]),
@@ -179,7 +182,7 @@ fn refusals_are_redis_texts() {
 }
 
 #[test]
-fn changes_are_named_once() {
+fn config_set_reports_each_changed_setting_once() {
     let mut config = Config::default();
     assert_eq!(
         set(
@@ -197,15 +200,15 @@ fn changes_are_named_once() {
 }
 
 #[test]
-fn what_has_no_effect_is_noted() {
+fn ignored_settings_produce_one_notice_each() {
     let mut config = Config::default();
     let text = "save 900 1\nsave 60 1000\nhz 10\nhz 50\nhz 60\nappendfsync everysec\n\
                 rdbcompression yes\nlist-max-ziplist-value 64\nlist-compress-depth 1";
     config.read_text(text).unwrap();
-    let begin = |notice: &String| notice.split(':').next().map(String::from);
-    let begins: Vec<String> = config.notices().iter().filter_map(begin).collect();
+    let prefix = |notice: &String| notice.split(':').next().map(String::from);
+    let prefixes: Vec<String> = config.notices().iter().filter_map(prefix).collect();
     assert_eq!(
-        begins,
+        prefixes,
         [
             "save stays ''",
             "hz has no effect",
@@ -214,36 +217,36 @@ fn what_has_no_effect_is_noted() {
             "list-compress-depth has no effect",
         ]
     );
-    let shown = config.get_any(["hz", "hash-max-*-value", "rdbcompression"]);
-    let shown: Vec<&str> = shown.iter().map(|(_, value)| value.as_str()).collect();
-    assert_eq!(shown, ["60", "64", "64", "yes"]);
+    let reported = config.get_any(["hz", "hash-max-*-value", "rdbcompression"]);
+    let reported: Vec<&str> = reported.iter().map(|(_, value)| value.as_str()).collect();
+    assert_eq!(reported, ["60", "64", "64", "yes"]);
 }
 
 #[test]
-fn what_all_nodes_share_changes_by_the_catalog_alone() {
+fn cluster_wide_settings_change_only_through_the_catalog() {
     let mut config = Config::default();
-    let shown = |config: &Config| config.get("hash-max-ziplist-entries")[0].1.clone();
+    let reported = |config: &Config| config.get("hash-max-ziplist-entries")[0].1.clone();
     let text = "hash-max-ziplist-entries 7\nhash-max-listpack-entries 8";
     config.read_text(text).unwrap();
     let line = ("hash-max-listpack-entries".to_string(), "8".to_string());
     assert_eq!(config.lines_for_all(), std::slice::from_ref(&line));
-    assert_eq!(shown(&config), "512");
-    let asked = config.set(&[("hash-max-ziplist-entries", "8")]).unwrap();
-    assert_eq!((asked.own, asked.for_all), (vec![], vec![line]));
-    assert_eq!(shown(&config), "512");
+    assert_eq!(reported(&config), "512");
+    let changes = config.set(&[("hash-max-ziplist-entries", "8")]).unwrap();
+    assert_eq!((changes.local, changes.cluster_wide), (vec![], vec![line]));
+    assert_eq!(reported(&config), "512");
     config.follow([("hash-max-listpack-entries", "8".to_string())].into_iter());
-    assert_eq!(shown(&config), "8");
+    assert_eq!(reported(&config), "8");
     // The file says it again, so that a node alone starts with it.
     let rewritten = config.rewritten("hash-max-ziplist-entries 7\n");
     assert_eq!(rewritten, "hash-max-listpack-entries 8\n");
     let mixed = [("timeout", "1"), ("set-max-intset-entries", "1")];
-    let asked = config.set(&mixed).unwrap();
-    assert_eq!((asked.own.len(), asked.for_all.len()), (1, 1));
+    let changes = config.set(&mixed).unwrap();
+    assert_eq!((changes.local.len(), changes.cluster_wide.len()), (1, 1));
     assert!(config.set(&[("set-max-intset-entries", "-1")]).is_err());
 }
 
 #[test]
-fn what_a_tool_read_it_may_write_back() {
+fn config_set_accepts_every_value_from_config_get() {
     let mut config = Config::default();
     config.read_text("hz 50\ncluster-secret s3cret").unwrap();
     for (name, value) in config.get("*") {
@@ -254,7 +257,7 @@ fn what_a_tool_read_it_may_write_back() {
 }
 
 #[test]
-fn a_secret_is_shown_to_nobody() {
+fn config_get_hides_secrets() {
     let mut config = Config::default();
     config
         .read_text("requirepass s3cret\nuser a on >s3cret")
@@ -266,13 +269,13 @@ fn a_secret_is_shown_to_nobody() {
     );
     let changes = config.set(&[("requirepass", "other")]).unwrap();
     assert_eq!(
-        (changes.own, changes.password),
+        (changes.local, changes.password),
         (vec![], Some("other".into()))
     );
     let mixed = config.set(&[("requirepass", "x"), ("timeout", "1")]);
     let mixed = mixed.unwrap();
     assert_eq!(
-        (mixed.own, mixed.password),
+        (mixed.local, mixed.password),
         (vec![Name::Timeout], Some("x".into()))
     );
     let other = [("requirepass", "x"), ("set-max-intset-entries", "1")];

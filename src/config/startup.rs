@@ -94,7 +94,7 @@ impl Config {
     /// [`Fatal`] with everything that is wrong, each with its place: file and line, or the command
     /// line.
     pub fn from_args_and_rename(args: &[String], rename: Rename) -> Result<Startup, Fatal> {
-        let startup = Self::from_args_and(args, rename, || {
+        let startup = Self::from_args_and_stdin(args, rename, || {
             let mut text = String::new();
             std::io::stdin()
                 .read_to_string(&mut text)
@@ -112,7 +112,7 @@ impl Config {
     /// # Errors
     /// As there.
     pub fn from_args(args: &[String]) -> Result<Startup, Fatal> {
-        Self::from_args_and_rename(args, keep_names)
+        Self::from_args_and_rename(args, reject_rename)
     }
 
     /// The settings of a node inside an application: directives with their values, each value as
@@ -121,17 +121,17 @@ impl Config {
     /// # Errors
     /// [`Fatal::Setup`] with everything that is wrong.
     pub fn from_pairs(pairs: &[(String, String)]) -> Result<Config, Fatal> {
-        const PLACE: &str = "settings";
-        let mut reader = Reader::new(keep_names);
+        const LOCATION: &str = "settings";
+        let mut reader = Reader::new(reject_rename);
         for (name, text) in pairs {
-            reader.apply(name, std::slice::from_ref(text), PLACE);
+            reader.apply(name, std::slice::from_ref(text), LOCATION);
         }
         let config = reader.finish()?;
         config.check_cluster().map_err(Fatal::Setup)?;
         Ok(config)
     }
 
-    fn from_args_and(
+    fn from_args_and_stdin(
         args: &[String],
         rename: Rename,
         stdin: impl FnOnce() -> Result<String, Fatal>,
@@ -227,8 +227,8 @@ impl CommandLine {
                 .split([' ', '\t', '=', '"', '\''])
                 .next()
                 .unwrap_or_default();
-            let why = format!("command line: '--{name}' is not a directive");
-            return Err(Fatal::Setup(why));
+            let reason = format!("command line: '--{name}' is not a directive");
+            return Err(Fatal::Setup(reason));
         };
         self.options.push((words[0].clone(), words[1..].to_vec()));
         Ok(words.len() == 1)
@@ -242,7 +242,7 @@ impl CommandLine {
 }
 
 /// For who has no clients to hide commands from.
-fn keep_names(_: &str, _: &str) -> Result<(), String> {
+fn reject_rename(_: &str, _: &str) -> Result<(), String> {
     Err("rename-command is supported only by the server binary".into())
 }
 
@@ -262,7 +262,7 @@ mod tests {
 
     fn run(line: &str) -> Result<Config, String> {
         let stdin = || Ok("timeout 3\nport 4\n".to_string());
-        match Config::from_args_and(&args(line), keep_names, stdin) {
+        match Config::from_args_and_stdin(&args(line), reject_rename, stdin) {
             Ok(Startup::Run(config)) => Ok(config),
             Ok(Startup::Recover { recovery, .. }) => Err(format!(
                 "recover {} {:?} {:?}",
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_recovered_by_the_command_line_alone() {
+    fn cluster_recover_flags_are_parsed() {
         let refused = |line: &str| run(line).unwrap_err();
         assert_eq!(
             refused("--port 1 --cluster-recover"),
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_source_counts() {
+    fn the_command_line_overrides_stdin() {
         let config = run("- --port 5 --durability low").unwrap();
         assert_eq!((config.port(), config.durability()), (5, Durability::Low));
         assert_eq!(config.timeout().unwrap().as_secs(), 3);
@@ -373,8 +373,8 @@ mod tests {
     #[test]
     fn pairs_are_read_as_config_set_reads_them() {
         let read = |pairs: &[(&str, &str)]| {
-            let own = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
-            let pairs: Vec<(String, String)> = pairs.iter().map(own).collect();
+            let to_owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
+            let pairs: Vec<(String, String)> = pairs.iter().map(to_owned).collect();
             Config::from_pairs(&pairs).map_err(|error| error.to_string())
         };
         let config = read(&[
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told() {
+    fn invalid_arguments_are_reported() {
         for (line, expected) in [
             (
                 "--prot 1",

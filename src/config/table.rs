@@ -4,7 +4,7 @@ use crate::limits::{CORES_MAX, MEMBERS_MAX};
 
 use super::directive::{Directive, Effect, Kind};
 use super::eviction::POLICIES;
-use super::foreign::{self, FOREIGN};
+use super::ignored::{self, IGNORED};
 use super::value::Value;
 
 use Effect::{Cluster, Fixed, Ignored, Live, Only, Start, Users};
@@ -145,45 +145,45 @@ impl Name {
     }
 
     /// Whether it says how clients' TLS is.
-    pub fn is_of_client_tls(self) -> bool {
+    pub fn is_client_tls(self) -> bool {
         (Name::TlsCertFile as usize..=Name::TlsSessionCaching as usize).contains(&(self as usize))
     }
 
     pub(super) fn directive(self) -> &'static Directive {
-        Place::from(self).directive()
+        DirectiveIndex::from(self).directive()
     }
 }
 
 /// Where any directive stands: those of [`DIRECTIVES`] first, in the order of [`Name`], then
-/// Redis' others ([`FOREIGN`]).
+/// Redis' others ([`IGNORED`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Place(usize);
+pub(super) struct DirectiveIndex(usize);
 
-impl From<Name> for Place {
-    fn from(name: Name) -> Place {
-        Place(name as usize)
+impl From<Name> for DirectiveIndex {
+    fn from(name: Name) -> DirectiveIndex {
+        DirectiveIndex(name as usize)
     }
 }
 
-impl Place {
+impl DirectiveIndex {
     /// The directive of this name, or of this older one, in any case.
-    pub fn find(name: &str) -> Option<Place> {
-        let name = foreign::present_name(name).unwrap_or(name);
-        Place::all().find(|place| place.directive().name.eq_ignore_ascii_case(name))
+    pub fn find(name: &str) -> Option<DirectiveIndex> {
+        let name = ignored::canonical_name(name).unwrap_or(name);
+        DirectiveIndex::all().find(|index| index.directive().name.eq_ignore_ascii_case(name))
     }
 
-    pub fn all() -> impl Iterator<Item = Place> {
-        (0..DIRECTIVES.len() + FOREIGN.len()).map(Place)
+    pub fn all() -> impl Iterator<Item = DirectiveIndex> {
+        (0..DIRECTIVES.len() + IGNORED.len()).map(DirectiveIndex)
     }
 
-    pub fn index(self) -> usize {
+    pub fn as_usize(self) -> usize {
         self.0
     }
 
     pub fn directive(self) -> &'static Directive {
         match DIRECTIVES.get(self.0) {
             Some(directive) => directive,
-            None => &FOREIGN[self.0 - DIRECTIVES.len()],
+            None => &IGNORED[self.0 - DIRECTIVES.len()],
         }
     }
 }
@@ -369,12 +369,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
 
 /// Every directive's default, by its place.
 pub(super) fn defaults() -> Vec<Value> {
-    Place::all()
-        .map(|place| {
-            let directive = place.directive();
+    DirectiveIndex::all()
+        .map(|index| {
+            let directive = index.directive();
             let words = super::words::split(directive.default).unwrap_or_default();
             let none = Value::OutputLimits(Default::default());
-            directive.read(&words, &none).unwrap_or_else(|error| {
+            directive.parse(&words, &none).unwrap_or_else(|error| {
                 // Only a mistake in a table comes here; the test below reads it all.
                 unreachable!("default of {}: {error}", directive.name)
             })
@@ -387,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_agrees_with_itself() {
+    fn the_table_is_ordered_and_unique_and_defaults_round_trip() {
         for (at, directive) in DIRECTIVES.iter().enumerate() {
             assert_eq!(
                 directive.id.map(|name| name as usize),
@@ -398,17 +398,17 @@ mod tests {
             assert!(directive.help.ends_with('.') && directive.help.len() < 90);
         }
         let values = defaults();
-        for (place, value) in Place::all().zip(&values) {
-            let directive = place.directive();
-            let found = Place::find(&directive.name.to_uppercase());
-            assert_eq!(found, Some(place), "{} stands twice", directive.name);
+        for (index, value) in DirectiveIndex::all().zip(&values) {
+            let directive = index.directive();
+            let found = DirectiveIndex::find(&directive.name.to_uppercase());
+            assert_eq!(found, Some(index), "{} stands twice", directive.name);
             let lines = value.lines(directive.kind);
-            let mut again = value.clone();
+            let mut reparsed = value.clone();
             for line in lines {
                 let words = super::super::words::split(&line).unwrap();
-                again = directive.read(&words, &again).unwrap();
+                reparsed = directive.parse(&words, &reparsed).unwrap();
             }
-            assert_eq!(again, *value, "{}", directive.name);
+            assert_eq!(reparsed, *value, "{}", directive.name);
         }
     }
 }

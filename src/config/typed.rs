@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::limits::{DescriptorBudget, STREAM_BLOCK_BYTES};
+use crate::limits::{BACKLOG_BLOCK_BYTES, DescriptorBudget};
 
 use super::keyspace_events::KeyspaceEvents;
 use super::level::{Consistency, Durability};
@@ -44,8 +44,8 @@ pub enum LogLevel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupPlan {
     /// A folder, or a part of a bucket.
-    pub place: String,
-    pub every_s: u64,
+    pub destination: String,
+    pub interval_s: u64,
     /// How many stay; 0: all.
     pub keep: usize,
 }
@@ -57,14 +57,14 @@ pub struct ClientTls<'c> {
     pub certificate: &'c str,
     pub key: &'c str,
     pub key_password: Option<&'c str>,
-    pub authorities_file: &'c str,
-    pub authorities_folder: &'c str,
+    pub ca_file: &'c str,
+    pub ca_dir: &'c str,
     /// `yes`, `no` or `optional`.
-    pub clients_prove: &'c str,
+    pub auth_clients: &'c str,
     pub protocols: &'c str,
     pub ciphers: &'c str,
     pub cipher_suites: &'c str,
-    pub keeps_sessions: bool,
+    pub session_caching: bool,
 }
 
 impl Config {
@@ -146,10 +146,10 @@ impl Config {
 
     /// `None`: no backups are made.
     pub fn backup_plan(&self) -> Option<BackupPlan> {
-        let place = self.text(Name::BackupDir);
-        (!place.is_empty()).then(|| BackupPlan {
-            place: place.into(),
-            every_s: self.int(Name::BackupEvery) as u64,
+        let destination = self.text(Name::BackupDir);
+        (!destination.is_empty()).then(|| BackupPlan {
+            destination: destination.into(),
+            interval_s: self.int(Name::BackupEvery) as u64,
             keep: self.int(Name::BackupKeep) as usize,
         })
     }
@@ -170,13 +170,13 @@ impl Config {
             certificate: self.text(Name::TlsCertFile),
             key: self.text(Name::TlsKeyFile),
             key_password: self.key_password(),
-            authorities_file: self.text(Name::TlsCaCertFile),
-            authorities_folder: self.text(Name::TlsCaCertDir),
-            clients_prove: self.text(Name::TlsAuthClients),
+            ca_file: self.text(Name::TlsCaCertFile),
+            ca_dir: self.text(Name::TlsCaCertDir),
+            auth_clients: self.text(Name::TlsAuthClients),
             protocols: self.text(Name::TlsProtocols),
             ciphers: self.text(Name::TlsCiphers),
             cipher_suites: self.text(Name::TlsCiphersuites),
-            keeps_sessions: matches!(self.value(Name::TlsSessionCaching), Value::Flag(true)),
+            session_caching: matches!(self.value(Name::TlsSessionCaching), Value::Flag(true)),
         }
     }
 
@@ -272,7 +272,7 @@ impl Config {
 
     /// Bytes of changes that are kept for replicas of Redis.
     pub fn backlog_bytes(&self) -> u64 {
-        (self.int(Name::ReplBacklogSize) as u64).max(STREAM_BLOCK_BYTES as u64)
+        (self.int(Name::ReplBacklogSize) as u64).max(BACKLOG_BLOCK_BYTES as u64)
     }
 
     /// For how long they are kept once none follows, in ms. `None`: for ever.

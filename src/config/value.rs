@@ -30,7 +30,7 @@ pub(super) enum Value {
 
 impl Value {
     /// As `CONFIG GET` shows it.
-    pub fn show(&self) -> String {
+    pub fn format(&self) -> String {
         match self {
             Value::Int(value) => value.to_string(),
             Value::Flag(value) => yes_no(*value).into(),
@@ -64,7 +64,7 @@ impl Value {
                 vec![quoted.join(" ")]
             }
             Value::OutputLimits(limits) => limits.lines(),
-            other => vec![other.show()],
+            other => vec![other.format()],
         }
     }
 }
@@ -78,7 +78,7 @@ impl Directive {
     ///
     /// # Errors
     /// What is wrong, in Redis' words where it has any.
-    pub(super) fn read(&self, words: &[String], current: &Value) -> Result<Value, String> {
+    pub(super) fn parse(&self, words: &[String], current: &Value) -> Result<Value, String> {
         match (self.kind, words) {
             (Kind::List, words) => Ok(Value::List(
                 words
@@ -105,23 +105,23 @@ impl Directive {
                     false => Err(format!("more than {count_max} addresses")),
                 }
             }
-            (Kind::Databases, words) => read_databases(words),
-            (Kind::SavePoints, words) => read_save_points(words),
+            (Kind::Databases, words) => parse_databases(words),
+            (Kind::SavePoints, words) => parse_save_points(words),
             (Kind::OutputLimits, words) => match current {
                 Value::OutputLimits(limits) => limits.with(words).map(Value::OutputLimits),
                 other => Ok(other.clone()),
             },
             (Kind::Consistency, words) => Consistency::parse(words)
                 .map(Value::Consistency)
-                .ok_or_else(|| one_of(&Consistency::NAMES)),
-            (kind, [word]) => read_word(kind, word),
+                .ok_or_else(|| choices_error(&Consistency::NAMES)),
+            (kind, [word]) => parse_word(kind, word),
             _ => Err("wrong number of arguments".into()),
         }
     }
 }
 
 /// Numbers of databases, each once and in order.
-fn read_databases(words: &[String]) -> Result<Value, String> {
+fn parse_databases(words: &[String]) -> Result<Value, String> {
     let words = words.iter().flat_map(|word| word.split([' ', ',']));
     let mut numbers = Vec::new();
     for word in words.filter(|word| !word.is_empty()) {
@@ -141,22 +141,22 @@ fn read_databases(words: &[String]) -> Result<Value, String> {
     Ok(Value::List(numbers.collect()))
 }
 
-fn read_word(kind: Kind, word: &str) -> Result<Value, String> {
+fn parse_word(kind: Kind, word: &str) -> Result<Value, String> {
     match kind {
         Kind::Int { min, max } => {
             let value = word
                 .parse()
                 .map_err(|_| "argument couldn't be parsed into an integer")?;
-            within(value, min, max)
+            check_range(value, min, max)
         }
         Kind::Memory { min, max } => {
             let bytes = parse_memory(word)
                 .and_then(|bytes| i64::try_from(bytes).ok())
                 .ok_or("argument must be a memory value")?;
-            within(bytes, min, max)
+            check_range(bytes, min, max)
         }
         Kind::MemoryShare => match word.strip_suffix('%') {
-            None => read_word(
+            None => parse_word(
                 Kind::Memory {
                     min: 0,
                     max: i64::MAX,
@@ -177,10 +177,10 @@ fn read_word(kind: Kind, word: &str) -> Result<Value, String> {
             .iter()
             .find(|choice| choice.eq_ignore_ascii_case(word))
             .map(|choice| Value::Word(choice))
-            .ok_or_else(|| one_of(choices)),
+            .ok_or_else(|| choices_error(choices)),
         Kind::Durability => Durability::parse(word)
             .map(Value::Durability)
-            .ok_or_else(|| one_of(&Durability::NAMES)),
+            .ok_or_else(|| choices_error(&Durability::NAMES)),
         Kind::KeyspaceEvents => word.parse().map(Value::KeyspaceEvents),
         Kind::CoreList => match parse_core_list(word) {
             Some(_) => Ok(Value::Text(word.into())),
@@ -194,7 +194,7 @@ fn read_word(kind: Kind, word: &str) -> Result<Value, String> {
     }
 }
 
-fn within(value: i64, min: i64, max: i64) -> Result<Value, String> {
+fn check_range(value: i64, min: i64, max: i64) -> Result<Value, String> {
     if (min..=max).contains(&value) {
         Ok(Value::Int(value))
     } else {
@@ -204,7 +204,7 @@ fn within(value: i64, min: i64, max: i64) -> Result<Value, String> {
     }
 }
 
-fn one_of(choices: &[&str]) -> String {
+fn choices_error(choices: &[&str]) -> String {
     format!(
         "argument(s) must be one of the following: {}",
         choices.join(", ")
@@ -212,7 +212,7 @@ fn one_of(choices: &[&str]) -> String {
 }
 
 /// Pairs of seconds and changes, checked.
-fn read_save_points(words: &[String]) -> Result<Value, String> {
+fn parse_save_points(words: &[String]) -> Result<Value, String> {
     let words: Vec<&String> = words.iter().filter(|word| !word.is_empty()).collect();
     let valid = words
         .chunks(2)
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_units() {
+    fn memory_units_parse_and_round_trip() {
         for (text, bytes) in [
             ("0", Some(0)),
             ("100b", Some(100)),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn core_lists() {
+    fn core_lists_are_parsed_and_validated() {
         assert_eq!(parse_core_list("0-3,8"), Some(vec![0, 1, 2, 3, 8]));
         assert_eq!(parse_core_list("5,1"), Some(vec![5, 1]));
         assert_eq!(parse_core_list(""), Some(vec![]));

@@ -23,7 +23,7 @@ pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
             line = rest;
             // A quote may open in the middle of a word (`a"b c"`), as in Redis.
             if matches!(byte, b'"' | b'\'') {
-                line = quoted(line, byte, &mut word)?;
+                line = read_quoted(line, byte, &mut word)?;
                 if line.first().is_some_and(|next| !is_blank(*next)) {
                     return None;
                 }
@@ -52,7 +52,7 @@ pub(super) fn to_text(word: &[u8]) -> String {
 }
 
 /// Reads up to the closing `quote` and returns what follows it.
-fn quoted<'l>(mut line: &'l [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'l [u8]> {
+fn read_quoted<'l>(mut line: &'l [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'l [u8]> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     loop {
         let (byte, used) = match *line {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_words_read_back() {
+    fn quoted_words_round_trip() {
         for word in [
             "plain",
             "",

@@ -14,22 +14,22 @@ use crate::tls;
 use super::{Discover, TIMEOUT};
 
 /// Where Kubernetes puts what a pod needs to ask it something.
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// Bytes of an answer: a slice has at most 1000 addresses.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-pub struct Slices {
+pub struct KubernetesSource {
     selector: String,
     /// `host:port`
     server: String,
     account: PathBuf,
 }
 
-impl Slices {
+impl KubernetesSource {
     /// # Errors
     /// No selector can look so.
-    pub fn new(selector: &str) -> Result<Slices, String> {
+    pub fn new(selector: &str) -> Result<KubernetesSource, String> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let host = variable("KUBERNETES_SERVICE_HOST");
         let host = if host.contains(':') {
@@ -38,15 +38,19 @@ impl Slices {
             host
         };
         let server = format!("{host}:{}", variable("KUBERNETES_SERVICE_PORT"));
-        Slices::at(selector, &server, Path::new(ACCOUNT))
+        KubernetesSource::with_server(selector, &server, Path::new(SERVICE_ACCOUNT_DIR))
     }
 
-    fn at(selector: &str, server: &str, account: &Path) -> Result<Slices, String> {
+    fn with_server(
+        selector: &str,
+        server: &str,
+        account: &Path,
+    ) -> Result<KubernetesSource, String> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./=!,()".contains(&byte);
         if !selector.contains('=') || !selector.bytes().all(is_plain) {
             return Err("invalid label selector: expected LABEL=VALUE".into());
         }
-        Ok(Slices {
+        Ok(KubernetesSource {
             selector: selector.to_string(),
             server: server.to_string(),
             account: account.to_path_buf(),
@@ -97,15 +101,15 @@ impl Slices {
     }
 }
 
-impl Discover for Slices {
+impl Discover for KubernetesSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
         let (status, body) = self.list()?;
         let value: Value =
             serde_json::from_slice(&body).map_err(|error| format!("{status}: {error}"))?;
         if status != 200 {
-            let why = value["message"].as_str().unwrap_or_default();
+            let reason = value["message"].as_str().unwrap_or_default();
             return Err(format!(
-                "the Kubernetes API server returned {status}: {why}"
+                "the Kubernetes API server returned {status}: {reason}"
             ));
         }
         Ok(addresses(&value))
@@ -133,14 +137,14 @@ mod tests {
 
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-    const ANSWER: &str = r#"{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"9"},
+    const RESPONSE: &str = r#"{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"9"},
         "items":[{"metadata":{"name":"quorate-x"},"addressType":"IPv4","ports":[{"name":"redis","port":6379,"protocol":"TCP"}],
         "endpoints":[{"addresses":["10.1.0.4"],"conditions":{"ready":false,"serving":false}},
                      {"addresses":["10.1.0.5"],"conditions":{"ready":true}}]},
                     {"addressType":"IPv4","endpoints":null}]}"#;
 
     /// Answers as the API is documented: a token is needed, and the slices are those of the label.
-    fn serve(folder: &Path, answers: usize) -> (String, mpsc::Receiver<String>) {
+    fn serve(folder: &Path, request_count: usize) -> (String, mpsc::Receiver<String>) {
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_string()]).unwrap();
         std::fs::write(folder.join("ca.crt"), certified.cert.pem()).unwrap();
         let key =
@@ -158,22 +162,22 @@ mod tests {
         let server = listener.local_addr().unwrap().to_string();
         let (sender, requests) = mpsc::channel();
         std::thread::spawn(move || {
-            for stream in listener.incoming().take(answers) {
+            for stream in listener.incoming().take(request_count) {
                 let connection = ServerConnection::new(config.clone()).unwrap();
                 let mut stream = StreamOwned::new(connection, stream.unwrap());
                 let mut request = vec![0; 4096];
                 let length = stream.read(&mut request).unwrap();
                 let request = String::from_utf8_lossy(&request[..length]).into_owned();
                 let (status, body) = match request.contains("authorization: Bearer s3cret\r\n") {
-                    true => ("200 OK", ANSWER),
+                    true => ("200 OK", RESPONSE),
                     false => (
                         "401 Unauthorized",
                         r#"{"kind":"Status","message":"Unauthorized","code":401}"#,
                     ),
                 };
-                let answer =
+                let response =
                     format!("HTTP/1.0 {status}\r\nContent-Type: application/json\r\n\r\n{body}");
-                stream.write_all(answer.as_bytes()).unwrap();
+                stream.write_all(response.as_bytes()).unwrap();
                 stream.conn.send_close_notify();
                 stream.flush().unwrap();
                 let _ = sender.send(request);
@@ -183,25 +187,30 @@ mod tests {
     }
 
     #[test]
-    fn the_addresses_behind_a_service_are_found() {
+    fn service_addresses_are_read_from_endpoint_slices() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
         let (server, requests) = serve(path, 2);
         std::fs::write(path.join("namespace"), "shop\n").unwrap();
         std::fs::write(path.join("token"), "s3cret\n").unwrap();
-        let mut slices = Slices::at("kubernetes.io/service-name=quorate", &server, path).unwrap();
+        let mut slices =
+            KubernetesSource::with_server("kubernetes.io/service-name=quorate", &server, path)
+                .unwrap();
         assert_eq!(
             slices.look(),
             Ok(vec!["10.1.0.4".into(), "10.1.0.5".into()])
         );
-        let asked = "GET /apis/discovery.k8s.io/v1/namespaces/shop/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dquorate HTTP/1.1\r\n";
-        assert!(requests.recv().unwrap().starts_with(asked));
+        let expected = "GET /apis/discovery.k8s.io/v1/namespaces/shop/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dquorate HTTP/1.1\r\n";
+        assert!(requests.recv().unwrap().starts_with(expected));
         std::fs::write(path.join("token"), "old").unwrap();
         assert!(slices.look().unwrap_err().contains("401: Unauthorized"));
         std::fs::remove_file(path.join("token")).unwrap();
         assert!(slices.look().unwrap_err().contains("service account"));
         for wrong in ["quorate", "a=b c", "a=b&x"] {
-            assert!(Slices::at(wrong, &server, path).is_err(), "{wrong}");
+            assert!(
+                KubernetesSource::with_server(wrong, &server, path).is_err(),
+                "{wrong}"
+            );
         }
     }
 }

@@ -29,8 +29,8 @@ use crate::config::redact;
 use crate::sync::Mutex;
 
 /// How often is looked while a node has no cluster, and from then on.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOK_SELDOM: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const JOINED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long the other end of a source may take to say something.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,91 +58,93 @@ impl<F: FnMut() -> Result<Vec<String>, String> + Send> Discover for F {
 }
 
 /// Those that an application has brought along, until its node starts.
-static BROUGHT: Mutex<Vec<(u64, Box<dyn Discover>)>> = Mutex::new(Vec::new());
+static CUSTOM_SOURCES: Mutex<Vec<(u64, Box<dyn Discover>)>> = Mutex::new(Vec::new());
 
-fn brought() -> MutexGuard<'static, Vec<(u64, Box<dyn Discover>)>> {
+fn custom_sources() -> MutexGuard<'static, Vec<(u64, Box<dyn Discover>)>> {
     // Each change leaves the list whole.
-    BROUGHT.lock()
+    CUSTOM_SOURCES.lock()
 }
 
 /// Keeps a source until a node asks for it by the word that this answers, which the setting `discover` takes.
-pub fn bring(source: Box<dyn Discover>) -> String {
+pub fn register(source: Box<dyn Discover>) -> String {
     let number = rand::random();
-    brought().push((number, source));
+    custom_sources().push((number, source));
     format!("own:{number}")
 }
 
-/// The source that a word of the setting `discover` names. `own` is where this node is reached.
+/// The source that a word of the setting `discover` names. `local` is where this node is reached.
 ///
 /// # Errors
 /// What is wrong with it. The word is not quoted: it may be a password that an unquoted space split off.
-fn source(word: &str, own: &NodeAddress) -> Result<Box<dyn Discover>, String> {
-    let wrong = || {
+fn source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> {
+    let invalid = || {
         "expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT, tls://HOST/SUBJECT or exec:PROGRAM"
             .to_string()
     };
-    let (kind, rest) = word.split_once(':').ok_or_else(wrong)?;
+    let (kind, rest) = word.split_once(':').ok_or_else(invalid)?;
     match kind {
-        _ if rest.is_empty() => Err(wrong()),
-        "dns" => dns::Names::new(rest).map(|one| Box::new(one) as Box<dyn Discover>),
-        "kubernetes" => kubernetes::Slices::new(rest).map(|one| Box::new(one) as Box<dyn Discover>),
-        "nats" | "tls" => {
-            nats::Subject::new(word, own).map(|one| Box::new(one) as Box<dyn Discover>)
+        _ if rest.is_empty() => Err(invalid()),
+        "dns" => dns::DnsSource::new(rest).map(|one| Box::new(one) as Box<dyn Discover>),
+        "kubernetes" => {
+            kubernetes::KubernetesSource::new(rest).map(|one| Box::new(one) as Box<dyn Discover>)
         }
-        "exec" => Ok(Box::new(program::Program::new(rest))),
+        "nats" | "tls" => {
+            nats::NatsSource::new(word, local).map(|one| Box::new(one) as Box<dyn Discover>)
+        }
+        "exec" => Ok(Box::new(program::ExecSource::new(rest))),
         "own" => {
-            let mut brought = brought();
-            let place = brought
+            let mut registered = custom_sources();
+            let index = registered
                 .iter()
                 .position(|(number, _)| rest.parse() == Ok(*number));
-            let place =
-                place.ok_or("discovery source already used: start the node from a new Builder")?;
-            Ok(brought.remove(place).1)
+            let index =
+                index.ok_or("discovery source already used: start the node from a new Builder")?;
+            Ok(registered.remove(index).1)
         }
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 
 /// A source, and its name for the log.
-type Named = (String, Box<dyn Discover>);
+type NamedSource = (String, Box<dyn Discover>);
 
 /// The sources of the setting `discover`. None is asked yet.
 ///
 /// # Errors
 /// What is wrong with one.
-pub(crate) fn sources(words: &[String], own: &NodeAddress) -> Result<Vec<Named>, String> {
+pub(crate) fn sources(words: &[String], local: &NodeAddress) -> Result<Vec<NamedSource>, String> {
     let sources = words.iter().zip(1..).map(|(word, number)| {
-        let invalid = |why| format!("invalid discover source {number}: {why}");
-        Ok((redact(word).into(), source(word, own).map_err(invalid)?))
+        let invalid = |reason| format!("invalid discover source {number}: {reason}");
+        Ok((redact(word).into(), source(word, local).map_err(invalid)?))
     });
     sources.collect()
 }
 
 /// The addresses, as they are known. The thread that looks for them ends with it.
-pub struct Finder(Arc<Mutex<Found>>);
+pub struct PeerDiscovery(Arc<Mutex<DiscoveryState>>);
 
 #[derive(Default)]
-struct Found {
+struct DiscoveryState {
     addresses: BTreeSet<NodeAddress>,
     /// The node has its cluster.
-    is_calm: bool,
+    has_joined: bool,
 }
 
-impl Finder {
+impl PeerDiscovery {
     /// Begins to look where these words say.
     ///
     /// # Errors
     /// What is wrong with one, or there can be no thread.
-    pub fn start(words: &[String], own: &NodeAddress) -> Result<Finder, String> {
-        let sources = sources(words, own)?;
-        let found = Arc::new(Mutex::new(Found::default()));
-        let (shared, own) = (Arc::downgrade(&found), own.clone());
+    pub fn start(words: &[String], local: &NodeAddress) -> Result<PeerDiscovery, String> {
+        let sources = sources(words, local)?;
+        let found = Arc::new(Mutex::new(DiscoveryState::default()));
+        let (shared, local) = (Arc::downgrade(&found), local.clone());
         let failed = |error: io::Error| format!("cannot spawn the discovery thread: {error}");
         let thread = std::thread::Builder::new().name("discovery".into());
         thread
-            .spawn(move || look(sources, &shared, &own))
+            .spawn(move || poll_sources(sources, &shared, &local))
             .map_err(failed)?;
-        Ok(Finder(found))
+        Ok(PeerDiscovery(found))
     }
 
     pub fn addresses(&self) -> Vec<NodeAddress> {
@@ -150,28 +152,36 @@ impl Finder {
     }
 
     /// The node has its cluster: it is enough to look now and then.
-    pub fn calm(&self) {
-        self.0.lock().is_calm = true;
+    pub fn slow_down(&self) {
+        self.0.lock().has_joined = true;
     }
 }
 
 /// Looks until nobody has the list any more.
-fn look(mut sources: Vec<Named>, shared: &Weak<Mutex<Found>>, own: &NodeAddress) {
-    let mut said: Vec<Result<BTreeSet<NodeAddress>, String>> =
+fn poll_sources(
+    mut sources: Vec<NamedSource>,
+    shared: &Weak<Mutex<DiscoveryState>>,
+    local: &NodeAddress,
+) {
+    let mut last_results: Vec<Result<BTreeSet<NodeAddress>, String>> =
         vec![Ok(BTreeSet::new()); sources.len()];
     let mut known: Vec<BTreeSet<NodeAddress>> = vec![BTreeSet::new(); sources.len()];
     while shared.strong_count() > 0 {
         for (at, (name, source)) in sources.iter_mut().enumerate() {
-            let now = source.look().and_then(|words| addresses(&words, own));
-            if let Ok(addresses) = &now {
+            let result = source
+                .look()
+                .and_then(|words| parse_addresses(&words, local));
+            if let Ok(addresses) = &result {
                 known[at].clone_from(addresses);
             }
-            if now != said[at] {
-                match &now {
-                    Ok(addresses) => tracing::info!("discovery: {name} found {}", shown(addresses)),
-                    Err(why) => tracing::warn!("discovery failed: {name}: {why}"),
+            if result != last_results[at] {
+                match &result {
+                    Ok(addresses) => {
+                        tracing::info!("discovery: {name} found {}", format_addresses(addresses))
+                    }
+                    Err(reason) => tracing::warn!("discovery failed: {name}: {reason}"),
                 }
-                said[at] = now;
+                last_results[at] = result;
             }
         }
         let Some(found) = shared.upgrade() else {
@@ -179,31 +189,31 @@ fn look(mut sources: Vec<Named>, shared: &Weak<Mutex<Found>>, own: &NodeAddress)
         };
         let mut found = found.lock();
         found.addresses = known.iter().flatten().cloned().collect();
-        let pause = if found.is_calm {
-            LOOK_SELDOM
+        let pause = if found.has_joined {
+            JOINED_POLL_INTERVAL
         } else {
-            LOOK_EVERY
+            POLL_INTERVAL
         };
         drop(found);
         std::thread::sleep(pause);
     }
 }
 
-fn shown(addresses: &BTreeSet<NodeAddress>) -> String {
-    let shown: Vec<String> = addresses.iter().map(NodeAddress::client).collect();
-    if shown.is_empty() {
+fn format_addresses(addresses: &BTreeSet<NodeAddress>) -> String {
+    let texts: Vec<String> = addresses.iter().map(NodeAddress::client).collect();
+    if texts.is_empty() {
         "nobody".into()
     } else {
-        shown.join(", ")
+        texts.join(", ")
     }
 }
 
 /// Addresses as [`Discover::look`] may write them.
-fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress>, String> {
+fn parse_addresses(words: &[String], local: &NodeAddress) -> Result<BTreeSet<NodeAddress>, String> {
     if words.len() > ADDRESSES_MAX {
         return Err(format!("too many addresses: {}", words.len()));
     }
-    let distance = own.peer_port.wrapping_sub(own.port);
+    let port_offset = local.peer_port.wrapping_sub(local.port);
     let read = |(word, number): (&String, usize)| {
         let bracketed = word.strip_prefix('[').and_then(|one| one.strip_suffix(']'));
         let word = bracketed.unwrap_or(word);
@@ -211,7 +221,7 @@ fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress
         if is_host && !word.is_empty() && !word.contains(char::is_whitespace) {
             return Ok(NodeAddress {
                 host: word.trim_end_matches('.').to_string(),
-                ..own.clone()
+                ..local.clone()
             });
         }
         // Not quoted: a program may print anything.
@@ -220,7 +230,7 @@ fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress
         match word.contains('@') {
             true => Ok(address),
             false => Ok(NodeAddress {
-                peer_port: address.port.wrapping_add(distance),
+                peer_port: address.port.wrapping_add(port_offset),
                 ..address
             }),
         }
@@ -232,14 +242,14 @@ fn addresses(words: &[String], own: &NodeAddress) -> Result<BTreeSet<NodeAddress
 mod tests {
     use super::*;
 
-    fn own() -> NodeAddress {
+    fn local_address() -> NodeAddress {
         "me:7000@7100".parse().unwrap()
     }
 
     #[test]
-    fn what_is_missing_is_as_this_nodes_own() {
+    fn missing_ports_default_to_the_local_ones() {
         let words = ["a", "10.0.0.1", "fd00::1", "[fd00::2]", "b:8000", "c:1@2"].map(String::from);
-        let found = addresses(&words, &own()).unwrap();
+        let found = parse_addresses(&words, &local_address()).unwrap();
         let expected = [
             "a:7000@7100",
             "10.0.0.1:7000@7100",
@@ -252,15 +262,18 @@ mod tests {
             found,
             expected.iter().map(|text| text.parse().unwrap()).collect()
         );
-        for wrong in ["", "a b", "a:b", "a:1:2:x"] {
-            assert!(addresses(&[wrong.into()], &own()).is_err(), "{wrong}");
+        for invalid in ["", "a b", "a:b", "a:1:2:x"] {
+            assert!(
+                parse_addresses(&[invalid.into()], &local_address()).is_err(),
+                "{invalid}"
+            );
         }
     }
 
     #[test]
-    fn an_error_takes_no_address_away() {
-        struct Moody(u32);
-        impl Discover for Moody {
+    fn a_failed_poll_keeps_the_previous_addresses() {
+        struct FailingSource(u32);
+        impl Discover for FailingSource {
             fn look(&mut self) -> Result<Vec<String>, String> {
                 self.0 += 1;
                 match self.0 {
@@ -269,17 +282,17 @@ mod tests {
                 }
             }
         }
-        let word = bring(Box::new(Moody(0)));
-        let finder = Finder::start(std::slice::from_ref(&word), &own()).unwrap();
-        assert!(Finder::start(&[word], &own()).is_err());
-        let begun = std::time::Instant::now();
+        let word = register(Box::new(FailingSource(0)));
+        let finder = PeerDiscovery::start(std::slice::from_ref(&word), &local_address()).unwrap();
+        assert!(PeerDiscovery::start(&[word], &local_address()).is_err());
+        let started = std::time::Instant::now();
         while finder.addresses().is_empty() {
-            assert!(begun.elapsed() < Duration::from_secs(60));
+            assert!(started.elapsed() < Duration::from_secs(60));
             std::thread::yield_now();
         }
-        std::thread::sleep(LOOK_EVERY + Duration::from_millis(500));
+        std::thread::sleep(POLL_INTERVAL + Duration::from_millis(500));
         assert_eq!(finder.addresses().len(), 1);
-        for wrong in [
+        for invalid in [
             "dns:",
             "x:y",
             "here",
@@ -287,7 +300,10 @@ mod tests {
             "nats://host",
             "kubernetes:a b",
         ] {
-            assert!(Finder::start(&[wrong.into()], &own()).is_err(), "{wrong}");
+            assert!(
+                PeerDiscovery::start(&[invalid.into()], &local_address()).is_err(),
+                "{invalid}"
+            );
         }
     }
 }

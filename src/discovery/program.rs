@@ -9,18 +9,18 @@ use super::{Discover, TIMEOUT};
 /// Bytes that are read of what it writes.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
 
-pub struct Program(String);
+pub struct ExecSource(String);
 
-impl Program {
-    pub fn new(path: &str) -> Program {
-        Program(path.to_string())
+impl ExecSource {
+    pub fn new(path: &str) -> ExecSource {
+        ExecSource(path.to_string())
     }
 }
 
 /// Ends a program that is given up.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.0.kill();
@@ -28,14 +28,14 @@ impl Drop for Running {
     }
 }
 
-impl Discover for Program {
+impl Discover for ExecSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
         let mut command = Command::new(&self.0);
         command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        let mut running = Running(command.spawn().map_err(|error| error.to_string())?);
+        let mut running = ChildGuard(command.spawn().map_err(|error| error.to_string())?);
         let output = running
             .0
             .stdout
@@ -48,11 +48,11 @@ impl Discover for Program {
                 .read_to_string(&mut text)
                 .map(|_| text)
         });
-        let begun = Instant::now();
+        let started = Instant::now();
         let status = loop {
             match running.0.try_wait().map_err(|error| error.to_string())? {
                 Some(status) => break status,
-                None if begun.elapsed() > TIMEOUT => return Err("the program timed out".into()),
+                None if started.elapsed() > TIMEOUT => return Err("the program timed out".into()),
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         };
@@ -61,7 +61,7 @@ impl Discover for Program {
         }
         // What it has started may still hold its output.
         while !read.is_finished() {
-            if begun.elapsed() > TIMEOUT {
+            if started.elapsed() > TIMEOUT {
                 return Err("timed out reading the program's output".into());
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -80,21 +80,21 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn look(script: &str) -> Result<Vec<String>, String> {
+    fn run_script(script: &str) -> Result<Vec<String>, String> {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("find");
         std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        Program::new(path.to_str().unwrap()).look()
+        ExecSource::new(path.to_str().unwrap()).look()
     }
 
     #[test]
-    fn a_line_is_an_address() {
+    fn each_output_line_is_an_address() {
         assert_eq!(
-            look("echo a:1; echo; echo ' b '"),
+            run_script("echo a:1; echo; echo ' b '"),
             Ok(vec!["a:1".into(), "b".into()])
         );
-        assert!(look("echo a; exit 3").unwrap_err().contains('3'));
-        assert!(Program::new("/nowhere").look().is_err());
+        assert!(run_script("echo a; exit 3").unwrap_err().contains('3'));
+        assert!(ExecSource::new("/nowhere").look().is_err());
     }
 }

@@ -20,11 +20,11 @@ impl TestServer {
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(Stdio::null()).spawn().expect("setpriv");
         let mut server = TestServer { child, address };
-        let begun = Instant::now();
+        let started = Instant::now();
         while TcpStream::connect(address).is_err() {
             let is_running = server.child.try_wait().is_ok_and(|ended| ended.is_none());
-            let is_hopeful = is_running && begun.elapsed() < Duration::from_secs(60);
-            assert!(is_hopeful, "{program} failed: scripts/install installs it");
+            let may_retry = is_running && started.elapsed() < Duration::from_secs(60);
+            assert!(may_retry, "{program} failed: scripts/install installs it");
             std::thread::sleep(Duration::from_millis(10));
         }
         server

@@ -30,7 +30,7 @@ pub fn drop_cache(
     });
     let (file, metadata) = match opened {
         Ok((Some(file), metadata)) => (file, metadata),
-        Err(error) if !is_foreign(&error) => return Err(error),
+        Err(error) if !is_inaccessible(&error) => return Err(error),
         _ => return Ok(()),
     };
     if let Err(error) = file.sync_data() {
@@ -143,7 +143,7 @@ fn delayed_extents(file: &File) -> Vec<Range<u64>> {
 }
 
 /// Whether recovery could not read the file either: it does not exist, or is another user's, like `lost+found`.
-fn is_foreign(error: &io::Error) -> bool {
+fn is_inaccessible(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::NotFound | ErrorKind::PermissionDenied

@@ -22,7 +22,7 @@ pub struct Builder {
     /// Settings by their names in the configuration file; the last one of a name counts.
     settings: Vec<(String, String)>,
     /// What cannot be a setting.
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
 impl Builder {
@@ -32,7 +32,7 @@ impl Builder {
         match dir.as_ref().to_str() {
             Some(text) => self.setting("dir", text),
             None => {
-                self.wrong = Some(format!("dir {:?} is not UTF-8", dir.as_ref()));
+                self.error = Some(format!("dir {:?} is not UTF-8", dir.as_ref()));
                 self
             }
         }
@@ -83,7 +83,7 @@ impl Builder {
     /// [`expect`](Builder::expect) of them are there. The setting `discover` names sources that need no code.
     /// It counts for the next start of a node so described.
     pub fn discover(self, source: impl Discover + 'static) -> Builder {
-        let word = discovery::bring(Box::new(source));
+        let word = discovery::register(Box::new(source));
         self.setting("discover", &word)
     }
 
@@ -138,13 +138,13 @@ impl Builder {
             cpus,
             service: None,
         })?;
-        node.wait_begun()?;
+        node.wait_started()?;
         Ok(node)
     }
 
     fn config(self) -> Result<Config, Fatal> {
-        if let Some(wrong) = self.wrong {
-            return Err(Fatal::Setup(wrong));
+        if let Some(error) = self.error {
+            return Err(Fatal::Setup(error));
         }
         // No port for clients unless one is given.
         let mut pairs = vec![("port", "0".to_string())];
@@ -159,8 +159,8 @@ impl Builder {
             }
             None => {
                 let members = ["cluster-peers", "join", "discover"];
-                let needs = |(name, _): &(String, String)| members.contains(&&name[..]);
-                if self.settings.iter().any(needs) {
+                let needs_address = |(name, _): &(String, String)| members.contains(&&name[..]);
+                if self.settings.iter().any(needs_address) {
                     let text = "a member of a cluster needs an address: Builder::address";
                     return Err(Fatal::Setup(text.into()));
                 }
@@ -210,8 +210,8 @@ fn supervise(parts: Parts) -> Result<Node, Fatal> {
         Ok((node, running)) => {
             // The builder waits for it.
             drop(started.send(Ok(node)));
-            if let Err(why) = running.wait() {
-                tracing::error!("node failed: {why}");
+            if let Err(reason) = running.wait() {
+                tracing::error!("node failed: {reason}");
             }
         }
         Err(error) => drop(started.send(Err(error))),

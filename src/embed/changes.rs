@@ -51,14 +51,14 @@ use crate::sync::block_on;
 /// What was acknowledged at `low` or `medium` may be lost with the machines of a quorum. Then the log goes on with
 /// other changes at the same indexes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version 3 on.
 pub struct Changes {
-    follower: Consumer,
+    consumer: Consumer,
     sets: VecDeque<ChangeSet>,
 }
 
 impl Changes {
-    pub(super) fn new(follower: Consumer) -> Changes {
+    pub(super) fn new(consumer: Consumer) -> Changes {
         Changes {
-            follower,
+            consumer,
             sets: VecDeque::new(),
         }
     }
@@ -79,20 +79,20 @@ impl Changes {
             if let Some(set) = self.sets.pop_front() {
                 return Poll::Ready(Some(Ok(set)));
             }
-            match ready!(self.poll_some(context)) {
+            match ready!(self.poll_batch(context)) {
                 None => return Poll::Ready(None),
                 Some(Ok(sets)) => self.sets = sets.into(),
-                Some(Err(gone)) => return Poll::Ready(Some(Err(gone))),
+                Some(Err(gap)) => return Poll::Ready(Some(Err(gap))),
             }
         }
     }
 
     /// What comes next, as much as there is at a time: at the first time also nothing.
-    pub(crate) fn poll_some(
+    pub(crate) fn poll_batch(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
-        self.follower.poll_next(context)
+        self.consumer.poll_next(context)
     }
 }
 

@@ -159,16 +159,16 @@ impl Command {
     /// [`Error::Command`] with what is wrong: there is such a command, it is no name, or a node has been
     /// started already.
     pub fn register(self) -> Result<(), Error> {
-        let refuse = |why: String| Err(Error::Command(format!("ERR {why}")));
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
+        let refuse = |reason: String| Err(Error::Command(format!("ERR {reason}")));
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
         if !self
             .name
             .starts_with(|first: char| first.is_ascii_alphabetic())
-            || !self.name.bytes().all(fits)
+            || !self.name.bytes().all(is_name_byte)
         {
             return refuse(format!("'{}' cannot be the name of a command", self.name));
         }
-        if custom::is_taken(&self.name) {
+        if custom::is_reserved(&self.name) {
             return refuse(format!("there is a command '{}' already", self.name));
         }
         // The name counts as well.

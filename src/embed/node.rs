@@ -46,8 +46,8 @@ impl Node {
     ///
     /// # Errors
     /// The node has ended instead.
-    pub(super) fn wait_begun(&self) -> Result<(), Fatal> {
-        self.0.lifecycle.wait_begun(self.0.layout.cores)
+    pub(super) fn wait_started(&self) -> Result<(), Fatal> {
+        self.0.lifecycle.wait_started(self.0.layout.cores)
     }
 
     /// Begins to describe a node.
@@ -124,10 +124,10 @@ impl Node {
     /// # Errors
     /// The process has no descriptors left.
     pub fn connect(&self, name: &str) -> io::Result<UnixStream> {
-        let (own, other) = UnixStream::pair()?;
+        let (client_end, server_end) = UnixStream::pair()?;
         let core = self.0.layout.core_of(self.next_shard());
-        self.0.handoffs[core].hand_over(other.into(), name);
-        Ok(own)
+        self.0.handoffs[core].push_unix(server_end.into(), name);
+        Ok(client_end)
     }
 
     /// The users and their rules, as this node knew them a moment ago.
@@ -139,7 +139,7 @@ impl Node {
     /// (or leads), a read at `linearizable` works, and its eventual databases are loaded. However long
     /// that takes.
     pub fn ready(&self) -> Ready {
-        Ready::of(self.clone())
+        Ready::new(self.clone())
     }
 
     /// Whether some clients get `-LOADING` although reads of the application succeed, as of a moment ago.
@@ -155,7 +155,7 @@ impl Node {
     /// Whether this node leads, and a quorum hears it, as it knew a moment ago. For decisions that
     /// must not be made twice, write something instead.
     pub fn is_leader(&self) -> bool {
-        self.0.node_state.leads()
+        self.0.node_state.is_leader()
     }
 
     /// Whether this node's group has the first slots, or is the only one.
@@ -176,7 +176,7 @@ impl Node {
 
     /// Clients' connections that come and go from now on.
     pub(super) fn watch_connections(&self) -> Arc<ConnectionEvents> {
-        self.0.node_state.everywhere.watch()
+        self.0.node_state.connections.watch()
     }
 
     /// What happens to keys from a log index on, or from now on where it is 0: see [`Changes`].
@@ -185,18 +185,18 @@ impl Node {
     /// [`Error::Command`]: the setting `change-feed-size` does not say that changes are kept, or `from` is
     /// in the feed of a group that has split off without this node.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
-        let none = || {
+        let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
             Error::Command(text.into())
         };
-        let changes = self.0.changes.as_ref().ok_or_else(none)?;
+        let changes = self.0.changes.as_ref().ok_or_else(disabled)?;
         let group = group_of(from);
-        if self.0.node_state.is_left_by(group) {
+        if self.0.node_state.has_split_off(group) {
             let text =
                 format!("ERR {from} is in the change feed of group {group}: ask one of its nodes");
             return Err(Error::Command(text));
         }
-        Ok(Changes::new(changes.follow(from.checked_sub(1))))
+        Ok(Changes::new(changes.consumer(from.checked_sub(1))))
     }
 
     pub(super) fn wake_at_next_view(&self, waker: &Waker) {

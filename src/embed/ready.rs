@@ -24,7 +24,7 @@ use super::session::Session;
 pub struct Ready(Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync>>);
 
 impl Ready {
-    pub(super) fn of(node: Node) -> Ready {
+    pub(super) fn new(node: Node) -> Ready {
         Ready(Box::pin(node.become_ready()))
     }
 

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use crate::command::Rng;
 use crate::command::golden::differences::Differences;
 use crate::command::golden::fuzz::{agree_apart_from, rounds};
-use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, draw, pick, with_args};
+use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, generate, pick, with_args};
 use crate::command::golden::redis::{Connection, Redis};
 use crate::config::Durability;
 use crate::inprocess::parse;
@@ -17,16 +17,16 @@ use super::{Error, Node, Reply, Session};
 type Words = Vec<String>;
 
 /// The same client here and there.
-struct Pair {
+struct ClientPair {
     session: Session,
     connection: Connection,
 }
 
-impl Pair {
-    fn new(node: &Node, redis: &Redis) -> Pair {
+impl ClientPair {
+    fn new(node: &Node, redis: &Redis) -> ClientPair {
         let mut connection = redis.connect();
         connection.run_line("HELLO 3");
-        Pair {
+        ClientPair {
             session: node.session().with(Durability::Low),
             connection,
         }
@@ -55,9 +55,9 @@ impl Pair {
 }
 
 /// A reply as the comparison of random commands reads it.
-fn show(reply: &Reply) -> String {
+fn format_reply(reply: &Reply) -> String {
     let all = |items: &mut dyn Iterator<Item = &Reply>| {
-        let items: Vec<String> = items.map(show).collect();
+        let items: Vec<String> = items.map(format_reply).collect();
         format!("[{}]", items.join(", "))
     };
     match reply {
@@ -88,13 +88,16 @@ fn difference(
             ("EXEC", Reply::Array(ours), Reply::Array(theirs)) => {
                 let mut replies = queued.iter().zip(ours.iter().zip(theirs));
                 ours.len() == theirs.len()
-                    && replies
-                        .all(|(words, (a, b))| agree_apart_from(known, words, &show(a), &show(b)))
+                    && replies.all(|(words, (a, b))| {
+                        agree_apart_from(known, words, &format_reply(a), &format_reply(b))
+                    })
             }
-            (_, ours, theirs) => agree_apart_from(known, words, &show(ours), &show(theirs)),
+            (_, ours, theirs) => {
+                agree_apart_from(known, words, &format_reply(ours), &format_reply(theirs))
+            }
         };
         if !is_same {
-            let (ours, theirs) = (show(ours), show(theirs));
+            let (ours, theirs) = (format_reply(ours), format_reply(theirs));
             return Some(format!("{words:?}\n  ours   {ours}\n  redis  {theirs}"));
         }
     }
@@ -105,8 +108,8 @@ fn words(line: &str) -> Words {
     line.split(' ').map(String::from).collect()
 }
 
-fn some(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Words> {
-    (0..count).map(|_| draw(rng, vocabulary)).collect()
+fn random_commands(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Words> {
+    (0..count).map(|_| generate(rng, vocabulary)).collect()
 }
 
 /// One step of a client: a pipeline, or a transaction with what another client writes before it.
@@ -114,11 +117,11 @@ fn step(
     known: &Differences,
     rng: &mut Rng,
     vocabulary: &[&str],
-    one: &mut Pair,
-    other: &mut Pair,
+    one: &mut ClientPair,
+    other: &mut ClientPair,
 ) -> Option<String> {
     let count = 1 + rng.below(12);
-    let commands = some(rng, vocabulary, count);
+    let commands = random_commands(rng, vocabulary, count);
     if rng.below(2) == 0 {
         let replies = one.run(&commands);
         return difference(known, &commands, &replies);
@@ -129,7 +132,7 @@ fn step(
         let watch = words(&watch);
         one.run(std::slice::from_ref(&watch));
         let count = 1 + rng.below(2);
-        between = some(rng, vocabulary, count);
+        between = random_commands(rng, vocabulary, count);
         // It changes here what is in neither database, too.
         between.retain(|words| words[0] != "SWAPDB" && words[0] != "SELECT");
         let replies = other.run(&between);
@@ -146,7 +149,7 @@ fn step(
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_pipelines_and_transactions_alike() {
+fn redis_replies_match_for_pipelines_and_transactions() {
     let mut redis = Redis::start();
     let known = redis.differences();
     // Everything on one core; four shards beside a Raft core.
@@ -159,7 +162,10 @@ fn redis_answers_pipelines_and_transactions_alike() {
         for seed in 0..rounds() {
             let mut rng = Rng::new(seed);
             let vocabulary = [STRINGS, COLLECTIONS][(seed % 2) as usize];
-            let (mut one, mut other) = (Pair::new(&node, &redis), Pair::new(&node, &redis));
+            let (mut one, mut other) = (
+                ClientPair::new(&node, &redis),
+                ClientPair::new(&node, &redis),
+            );
             one.run(&[words("FLUSHALL")]);
             let found =
                 (0..10).find_map(|_| step(&known, &mut rng, vocabulary, &mut one, &mut other));

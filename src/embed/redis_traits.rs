@@ -29,7 +29,7 @@ impl Session {
         async move {
             let replies: Vec<Value> = calls?.await.into_iter().map(value).collect();
             for (args, reply) in commands.iter().flatten().zip(&replies) {
-                self.note_database(args, reply);
+                self.track_select(args, reply);
             }
             let mut replies = replies.into_iter();
             for queued in replies.by_ref().take(offset) {
@@ -39,7 +39,7 @@ impl Session {
         }
     }
 
-    fn note_database(&mut self, args: &[Vec<u8>], reply: &Value) {
+    fn track_select(&mut self, args: &[Vec<u8>], reply: &Value) {
         let [name, number] = args else {
             return;
         };
@@ -123,8 +123,8 @@ fn unpack(mut packed: &[u8]) -> Option<Vec<Vec<Vec<u8>>>> {
     Some(commands)
 }
 
-fn value(answer: Result<Reply, Error>) -> Value {
-    match answer {
+fn value(result: Result<Reply, Error>) -> Value {
+    match result {
         Ok(reply) => reply.into(),
         Err(error) => Reply::Error(error.text().into()).into(),
     }
@@ -215,14 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_those_of_a_server() {
+    fn errors_match_those_of_a_server_connection() {
         use redis::Commands;
 
         let (_folder, node) = node();
         let mut connection = node.session();
         let () = connection.set("a", "text").unwrap();
-        let wrong = connection.lpush::<_, _, i64>("a", 1).unwrap_err();
-        assert_eq!(wrong.code(), Some("WRONGTYPE"));
+        let error = connection.lpush::<_, _, i64>("a", 1).unwrap_err();
+        assert_eq!(error.code(), Some("WRONGTYPE"));
         // A queued command that is wrong keeps the transaction from taking place.
         let mut pipeline = redis::pipe();
         pipeline.atomic().set("b", 1).cmd("NONSENSE");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_of_any_executor_ask_too() {
+    fn async_commands_and_pipelines_run_in_process() {
         use redis::AsyncCommands;
 
         let (_folder, node) = node();

@@ -39,7 +39,7 @@ pub struct Session {
 
 impl Session {
     pub(super) fn new(node: Node, queue: Arc<CallQueue>) -> Session {
-        let number = queue.begin_session();
+        let number = queue.open_session();
         Session {
             key: Arc::new(SessionKey { queue, number }),
             consistency: None,
@@ -104,7 +104,7 @@ impl Session {
         Calls::new(calls.collect())
     }
 
-    fn call<I>(&self, args: I, is_own: bool) -> Call
+    fn call<I>(&self, args: I, bypasses_acl: bool) -> Call
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
@@ -118,7 +118,7 @@ impl Session {
                 request.consistency = self.consistency;
                 request.durability = self.durability;
                 request.proxied = self.proxied.clone();
-                request.is_own = is_own;
+                request.bypasses_acl = bypasses_acl;
                 Call::new(Origin::Session(self.key.clone()), request)
             }
         }

@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 
 use crate::inprocess::Error;
 use crate::resp;
-use crate::value::custom::Held;
+use crate::value::custom::CustomData;
 use crate::value::{Custom, CustomType};
 
 use super::command::Replica;
@@ -110,11 +110,11 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     /// # Errors
     /// [`Error::Command`]: there is a type of this name, or it is no name.
     fn register() -> Result<(), Error> {
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
-        let is_name = !Self::NAME.is_empty() && Self::NAME.bytes().all(fits);
-        let is_taken = TAKEN.contains(&Self::NAME.to_lowercase().as_str());
-        let refuse = |why: &str| {
-            let text = format!("ERR the type '{}' {why}", Self::NAME);
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
+        let is_name = !Self::NAME.is_empty() && Self::NAME.bytes().all(is_name_byte);
+        let is_taken = BUILTIN_TYPES.contains(&Self::NAME.to_lowercase().as_str());
+        let refuse = |reason: &str| {
+            let text = format!("ERR the type '{}' {reason}", Self::NAME);
             Err(Error::Command(text))
         };
         match () {
@@ -125,7 +125,7 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     }
 }
 
-const TAKEN: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
+const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
 /// The type as the engine knows it.
 fn type_of<T: State>() -> &'static CustomType {
@@ -134,39 +134,39 @@ fn type_of<T: State>() -> &'static CustomType {
             name: T::NAME,
             version: T::VERSION,
             read: |version, bytes| match T::decode(version, bytes) {
-                Ok(state) => Ok(Box::new(Kept(state))),
-                Err(why) => Err(why.to_string()),
+                Ok(state) => Ok(Box::new(StoredState(state))),
+                Err(reason) => Err(reason.to_string()),
             },
         }
     }
 }
 
 /// A state in a value.
-struct Kept<T>(T);
+struct StoredState<T>(T);
 
-fn written(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
+fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
     match bytes {
         Ok(bytes) => out.extend_from_slice(&bytes),
         // To go on would lose it.
-        Err(why) => unreachable!("a state of the application that cannot be written: {why}"),
+        Err(reason) => unreachable!("a state of the application that cannot be written: {reason}"),
     }
 }
 
-impl<T: State> Held for Kept<T> {
+impl<T: State> CustomData for StoredState<T> {
     fn write(&self, out: &mut Vec<u8>) {
-        written(self.0.encode(), out);
+        append_or_panic(self.0.encode(), out);
     }
 
     fn write_digest(&self, out: &mut Vec<u8>) {
-        written(self.0.digest(), out);
+        append_or_panic(self.0.digest(), out);
     }
 
     fn bytes(&self) -> usize {
         self.0.memory()
     }
 
-    fn copy(&self) -> Box<dyn Held> {
-        Box::new(Kept(self.0.clone()))
+    fn copy(&self) -> Box<dyn CustomData> {
+        Box::new(StoredState(self.0.clone()))
     }
 }
 
@@ -185,18 +185,18 @@ impl Replica<'_> {
         key: impl AsRef<[u8]>,
         look: impl FnOnce(Option<&T>) -> R,
     ) -> Result<R, Error> {
-        let (mut look, mut seen) = (Some(look), None);
-        let looked = self.0.look(key.as_ref(), &mut |own| {
-            let state = own.map(Custom::get::<Kept<T>>);
+        let (mut look, mut output) = (Some(look), None);
+        let result = self.0.look(key.as_ref(), &mut |custom| {
+            let state = custom.map(Custom::get::<StoredState<T>>);
             // `Some(None)` holds another type.
             if state.is_none_or(|state| state.is_some())
                 && let Some(look) = look.take()
             {
-                seen = Some(look(state.flatten().map(|kept| &kept.0)));
+                output = Some(look(state.flatten().map(|stored| &stored.0)));
             }
         });
-        looked.map_err(error_of)?;
-        seen.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
+        result.map_err(error_of)?;
+        output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
     }
 
     /// Changes the state under a key, of which the same holds as for [`Replica::look`]. An absent key gets the
@@ -214,16 +214,16 @@ impl Replica<'_> {
             let text = format!("ERR the type '{}' is not registered", T::NAME);
             return Err(Error::Command(text));
         }
-        let (mut change, mut done) = (Some(change), None);
-        let create = || Custom::new(type_of::<T>(), Box::new(Kept(T::default())));
+        let (mut change, mut output) = (Some(change), None);
+        let create = || Custom::new(type_of::<T>(), Box::new(StoredState(T::default())));
         let changed = self
             .0
-            .change(key.as_ref(), type_of::<T>(), &create, &mut |own| {
+            .change(key.as_ref(), type_of::<T>(), &create, &mut |custom| {
                 if let Some(change) = change.take() {
-                    done = own.change(|kept: &mut Kept<T>| change(&mut kept.0));
+                    output = custom.change(|stored: &mut StoredState<T>| change(&mut stored.0));
                 }
             });
         changed.map_err(error_of)?;
-        done.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
+        output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
     }
 }

@@ -30,7 +30,7 @@ fn free_address() -> String {
 }
 
 impl Cluster {
-    fn of(count: usize) -> Cluster {
+    fn new(count: usize) -> Cluster {
         Cluster {
             addresses: (0..count).map(|_| free_address()).collect(),
             folder: tempfile::tempdir().unwrap(),
@@ -53,7 +53,7 @@ impl Cluster {
     }
 }
 
-fn alone(directory: &Path, cores: usize) -> Node {
+fn start_standalone(directory: &Path, cores: usize) -> Node {
     let node = Node::builder().dir(directory).cores(cores).start();
     let node = node.unwrap();
     node.ready().wait().unwrap();
@@ -71,9 +71,9 @@ fn poll_once(call: &mut Call) -> Poll<Result<Reply, Error>> {
 fn is_send_and_static<T: Send + 'static>(_: &T) {}
 
 #[test]
-fn a_node_alone_keeps_what_it_was_told() {
+fn a_standalone_node_keeps_its_data_across_a_restart() {
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 1);
+    let node = start_standalone(folder.path(), 1);
     assert!(node.is_leader());
     let cluster = node.cluster();
     assert!(cluster.node_id != 0 && cluster.role == Role::Leader);
@@ -91,8 +91,8 @@ fn a_node_alone_keeps_what_it_was_told() {
         node.execute(["HGETALL", "h"]).wait(),
         Ok(Reply::Map(vec![pair]))
     );
-    let wrong = node.execute(["LPUSH", "a", "x"]).wait().unwrap_err();
-    assert!(matches!(&wrong, Error::Command(text) if text.starts_with("WRONGTYPE")));
+    let error = node.execute(["LPUSH", "a", "x"]).wait().unwrap_err();
+    assert!(matches!(&error, Error::Command(text) if text.starts_with("WRONGTYPE")));
     let unknown = node.execute(["NONSENSE"]).wait().unwrap_err();
     assert!(matches!(&unknown, Error::Command(text) if text.starts_with("ERR unknown command")));
     assert!(matches!(
@@ -105,15 +105,15 @@ fn a_node_alone_keeps_what_it_was_told() {
         node.execute(["GET", "a"]).wait(),
         Err(Error::Stopped(_))
     ));
-    let again = alone(folder.path(), 1);
-    assert_eq!(again.cluster().node_id, cluster.node_id);
-    assert_eq!(again.execute(["GET", "a"]).wait(), bytes("2"));
+    let restarted = start_standalone(folder.path(), 1);
+    assert_eq!(restarted.cluster().node_id, cluster.node_id);
+    assert_eq!(restarted.execute(["GET", "a"]).wait(), bytes("2"));
 }
 
 #[test]
-fn a_directory_has_one_node() {
+fn a_second_node_on_the_same_directory_fails_to_start() {
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 1);
+    let node = start_standalone(folder.path(), 1);
     let second = Node::builder().dir(folder.path()).start();
     let error = second.unwrap_err().to_string();
     assert!(error.contains("is using the directory"), "{error}");
@@ -125,8 +125,8 @@ fn a_directory_has_one_node() {
 }
 
 #[test]
-fn what_keeps_a_core_from_starting_is_told_by_start() {
-    let cluster = Cluster::of(1);
+fn start_fails_if_the_peer_port_is_taken() {
+    let cluster = Cluster::new(1);
     let address: NodeAddress = cluster.addresses[0].parse().unwrap();
     let _taken = TcpListener::bind(address.peer()).unwrap();
     let error = cluster.builder(0).start().unwrap_err().to_string();
@@ -134,10 +134,10 @@ fn what_keeps_a_core_from_starting_is_told_by_start() {
 }
 
 #[test]
-fn a_session_has_an_order_and_a_state() {
+fn a_session_orders_its_calls_and_keeps_its_state() {
     let folder = tempfile::tempdir().unwrap();
     for cores in [1, 3] {
-        let node = alone(&folder.path().join(cores.to_string()), cores);
+        let node = start_standalone(&folder.path().join(cores.to_string()), cores);
         let session = node.session();
         let calls = (0..2000).map(|number: usize| match number % 4 {
             // Writes, reads behind them, reads of other shards, and what the session answers.
@@ -160,19 +160,19 @@ fn a_session_has_an_order_and_a_state() {
         let other = node.session();
         assert!(other.execute(["SELECT", "1"]).wait().unwrap().is_ok());
         assert_eq!(other.execute(["GET", "k"]).wait(), Ok(Reply::Nil));
-        let own_level = session
+        let call_level = session
             .execute(["CLIENT", "CONSISTENCY"])
             .at(Consistency::Stale);
-        assert_eq!(own_level.wait(), bytes("stale"));
+        assert_eq!(call_level.wait(), bytes("stale"));
         let level = session.execute(["CLIENT", "CONSISTENCY"]).wait();
         assert_eq!(level, bytes("linearizable"));
     }
 }
 
 #[test]
-fn transactions_see_what_others_wrote() {
+fn session_transactions_commit_or_abort_on_a_watched_write() {
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 3);
+    let node = start_standalone(folder.path(), 3);
     let session = node.session().with(Durability::Low);
     let run = |words: &str| session.execute(words.split(' ')).wait();
     assert!(run("WATCH a").unwrap().is_ok());
@@ -193,29 +193,29 @@ fn transactions_see_what_others_wrote() {
 }
 
 #[test]
-fn a_dropped_call_harms_nobody() {
+fn dropped_calls_are_released_and_block_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 1);
+    let node = start_standalone(folder.path(), 1);
     let session = node.session();
     // Never answered: its place in the session's row must come free all the same.
     let mut endless = session.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut endless).is_pending());
-    let mut behind = session.execute(["SET", "never", "1"]);
-    assert!(poll_once(&mut behind).is_pending());
+    let mut queued = session.execute(["SET", "never", "1"]);
+    assert!(poll_once(&mut queued).is_pending());
     node.execute(["PING"]).wait().unwrap();
     drop((endless, session));
     let session = node.session();
     let mut endless = session.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut endless).is_pending());
-    let mut alone = node.execute(["WAIT", "1", "0"]);
-    assert!(poll_once(&mut alone).is_pending());
+    let mut standalone = node.execute(["WAIT", "1", "0"]);
+    assert!(poll_once(&mut standalone).is_pending());
     // Calls are taken in order: once this is answered, the core has the others.
     node.execute(["PING"]).wait().unwrap();
-    let dropped = [&behind, &endless, &alone].map(|call| match &call.stage {
+    let dropped = [&queued, &endless, &standalone].map(|call| match &call.stage {
         Stage::Sent(_, pending) => Arc::downgrade(pending),
         _ => panic!("{call:?} was not sent"),
     });
-    drop((endless, session, alone));
+    drop((endless, session, standalone));
     let session = node.session();
     for number in 0..3000 {
         let mut call = session.execute(["INCR", "n"]);
@@ -227,7 +227,7 @@ fn a_dropped_call_harms_nobody() {
     }
     let count = session.execute(["GET", "n"]).wait().unwrap();
     assert!(count.as_int().is_none_or(|count| count <= 1000));
-    drop(behind);
+    drop(queued);
     // A WAIT that the core still held would delay the stop.
     eventually("the dropped calls are released", || {
         dropped.iter().all(|call| call.strong_count() == 0)
@@ -236,17 +236,20 @@ fn a_dropped_call_harms_nobody() {
 }
 
 fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "timeout: {what}");
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "timeout: {what}"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 #[test]
-fn calls_in_line_are_taken_back() {
+fn dropping_queued_calls_removes_them_from_the_queue() {
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 1);
+    let node = start_standalone(folder.path(), 1);
     let queue = Arc::new(CallQueue::default());
     let mut calls: Vec<Call> = (0..1000)
         .map(|_| {
@@ -271,11 +274,11 @@ fn calls_in_line_are_taken_back() {
 }
 
 #[test]
-fn thousands_of_calls_from_several_threads() {
+fn concurrent_calls_from_several_threads_all_apply() {
     const THREADS: usize = 4;
     const CALLS: usize = 5000;
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 3);
+    let node = start_standalone(folder.path(), 3);
     let threads: Vec<_> = (0..THREADS)
         .map(|thread| {
             let node = node.clone();
@@ -303,7 +306,7 @@ fn thousands_of_calls_from_several_threads() {
 #[test]
 fn a_stop_resolves_every_future() {
     let folder = tempfile::tempdir().unwrap();
-    let node = alone(folder.path(), 3);
+    let node = start_standalone(folder.path(), 3);
     let acknowledged = Arc::new(AtomicUsize::new(0));
     let threads: Vec<_> = (0..3)
         .map(|_| {
@@ -337,15 +340,15 @@ fn a_stop_resolves_every_future() {
         .map(|thread| thread.join().unwrap())
         .sum();
     drop(node);
-    let node = alone(folder.path(), 3);
+    let node = start_standalone(folder.path(), 3);
     let count = node.execute(["GET", "n"]).wait().unwrap().as_int().unwrap() as usize;
     let acknowledged = acknowledged.load(Ordering::Relaxed);
     assert!((acknowledged..=acknowledged + uncertain).contains(&count));
 }
 
 #[test]
-fn one_of_three_has_no_quorum() {
-    let cluster = Cluster::of(3);
+fn a_node_without_a_quorum_serves_only_stale_reads() {
+    let cluster = Cluster::new(3);
     let node = cluster.builder(0).start().unwrap();
     assert!(!node.is_leader());
     let (write, read, stale) = block_on(async {
@@ -369,8 +372,8 @@ fn one_of_three_has_no_quorum() {
 }
 
 #[test]
-fn three_in_one_process() {
-    let cluster = Cluster::of(3);
+fn three_embedded_nodes_replicate_and_fail_over() {
+    let cluster = Cluster::new(3);
     let nodes = cluster.start();
     nodes.iter().for_each(|node| node.ready().wait().unwrap());
     for (number, node) in nodes.iter().enumerate() {
@@ -384,8 +387,8 @@ fn three_in_one_process() {
     assert_eq!(all.wait(), Ok(Reply::Int(1)));
     let session = nodes[2].session().with(Durability::Low);
     assert_eq!(session.execute(["INCR", "n"]).wait(), Ok(Reply::Int(2)));
-    let copies = session.execute(["WAIT", "2", "10000"]).wait();
-    assert_eq!(copies, Ok(Reply::Int(2)));
+    let acks = session.execute(["WAIT", "2", "10000"]).wait();
+    assert_eq!(acks, Ok(Reply::Int(2)));
     drop(session);
     let leader = nodes.iter().position(Node::is_leader).unwrap();
     let mut nodes = nodes;
@@ -408,15 +411,15 @@ fn three_in_one_process() {
     assert!(nodes[0].execute(["SET", "b", "2"]).wait().unwrap().is_ok());
     assert_eq!(nodes[1].execute(["GET", "b"]).wait(), bytes("2"));
     // The stopped one comes back as the member that it was.
-    let back = cluster.builder(leader).start().unwrap();
-    back.ready().wait().unwrap();
-    assert_eq!(back.cluster().node_id, view.node_id);
-    assert_eq!(back.execute(["GET", "b"]).wait(), bytes("2"));
+    let restarted = cluster.builder(leader).start().unwrap();
+    restarted.ready().wait().unwrap();
+    assert_eq!(restarted.cluster().node_id, view.node_id);
+    assert_eq!(restarted.execute(["GET", "b"]).wait(), bytes("2"));
 }
 
 #[test]
 fn a_node_joins_another() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::new(2);
     let build = |number: usize| {
         Node::builder()
             .dir(cluster.folder.path().join(number.to_string()))
@@ -431,8 +434,8 @@ fn a_node_joins_another() {
 
 /// What an application knows of its nodes is enough for them to begin.
 #[test]
-fn nodes_find_each_other_by_what_the_application_says() {
-    let cluster = Cluster::of(2);
+fn nodes_bootstrap_with_a_custom_discovery_source() {
+    let cluster = Cluster::new(2);
     let start = |number: usize| {
         let addresses = cluster.addresses.clone();
         let builder = Node::builder()
@@ -452,14 +455,14 @@ fn nodes_find_each_other_by_what_the_application_says() {
 }
 
 #[test]
-fn what_happens_to_a_cluster_is_told() {
-    let cluster = Cluster::of(3);
+fn watch_reports_voters_ticks_and_leader_changes() {
+    let cluster = Cluster::new(3);
     let nodes = cluster.start();
     nodes[0].ready().wait().unwrap();
     let mut watches: Vec<Watch> = nodes.iter().map(Node::watch).collect();
     for watch in &mut watches {
-        let told = |event: &Event| matches!(event, Event::Votes(_, true));
-        assert_eq!(watch.filter(told).take(3).count(), 3);
+        let is_voter = |event: &Event| matches!(event, Event::Votes(_, true));
+        assert_eq!(watch.filter(is_voter).take(3).count(), 3);
     }
     let leader = nodes.iter().position(Node::is_leader).unwrap();
     let mut ticks = nodes[leader].watch().every(Duration::from_millis(1));
@@ -478,7 +481,7 @@ fn what_happens_to_a_cluster_is_told() {
 
 #[test]
 fn ready_waits_for_eventual_databases() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::new(2);
     let start = |number| {
         let builder = cluster.builder(number).setting("eventual-databases", "0");
         builder.start().unwrap()
@@ -501,7 +504,7 @@ fn ready_waits_for_eventual_databases() {
 /// Without a checkpoint, the restarted node learns from the log that database 0 is eventual.
 #[test]
 fn calls_made_before_a_restarted_node_has_a_leader_do_not_bypass_an_eventual_database() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::new(2);
     let start = |number| {
         let builder = cluster.builder(number).setting("eventual-databases", "0");
         builder.cores(2).start().unwrap()

@@ -59,17 +59,17 @@ pub enum Event {
 pub struct Watch {
     node: Node,
     ended: Ending,
-    seen: Seen,
+    reported: ReportedView,
     events: VecDeque<Event>,
     tick: Option<Duration>,
-    ticked: Instant,
+    last_tick: Instant,
     connection_events: Option<Arc<ConnectionEvents>>,
 }
 
 /// What was told.
 #[derive(Default)]
-struct Seen {
-    leads: bool,
+struct ReportedView {
+    is_leader: bool,
     leader: Option<String>,
     members: Vec<(String, bool)>,
 }
@@ -79,10 +79,10 @@ impl Watch {
         Watch {
             ended: node.ended(),
             node,
-            seen: Seen::default(),
+            reported: ReportedView::default(),
             events: VecDeque::new(),
             tick: None,
-            ticked: Instant::now(),
+            last_tick: Instant::now(),
             connection_events: None,
         }
     }
@@ -113,7 +113,7 @@ impl Watch {
             if Pin::new(&mut self.ended).poll(context).is_ready() {
                 return Poll::Ready(None);
             }
-            self.look();
+            self.collect_events();
         }
         match self.events.pop_front() {
             Some(event) => Poll::Ready(Some(event)),
@@ -121,41 +121,41 @@ impl Watch {
         }
     }
 
-    fn look(&mut self) {
-        let (view, leads) = (self.node.cluster(), self.node.is_leader());
-        self.seen.compare(leads, &view, &mut self.events);
+    fn collect_events(&mut self) {
+        let (view, is_leader) = (self.node.cluster(), self.node.is_leader());
+        self.reported.compare(is_leader, &view, &mut self.events);
         if let Some(tick) = self.tick
-            && leads
+            && is_leader
             && self.node.is_in_first_group()
-            && self.ticked.elapsed() >= tick
+            && self.last_tick.elapsed() >= tick
         {
-            self.ticked = Instant::now();
+            self.last_tick = Instant::now();
             self.events.push_back(Event::Tick);
         }
         if let Some(connection_events) = &self.connection_events {
-            let (came, overlooked) = connection_events.take();
+            let (received, dropped) = connection_events.take();
             self.events
-                .extend(came.into_iter().map(|coming| match coming {
+                .extend(received.into_iter().map(|event| match event {
                     ConnectionEvent::Opened(client, address) => Event::Connected(client, address),
                     ConnectionEvent::Closed(client) => Event::Disconnected(client),
                 }));
-            let overlooked = Some(overlooked).filter(|count| *count > 0);
-            self.events.extend(overlooked.map(Event::Overlooked));
+            let dropped = Some(dropped).filter(|count| *count > 0);
+            self.events.extend(dropped.map(Event::Overlooked));
         }
     }
 }
 
-impl Seen {
-    fn compare(&mut self, leads: bool, view: &ClusterView, events: &mut VecDeque<Event>) {
+impl ReportedView {
+    fn compare(&mut self, is_leader: bool, view: &ClusterView, events: &mut VecDeque<Event>) {
         let address = |member: &MemberView| member.address.to_string();
         let leader = view
             .members
             .iter()
             .find(|one| Some(one.id) == view.leader_id);
         let leader = leader.map(address);
-        match (leads, self.leads) {
+        match (is_leader, self.is_leader) {
             (true, false) => events.push_back(Event::Leads),
-            (false, _) if self.leads || self.leader != leader => {
+            (false, _) if self.is_leader || self.leader != leader => {
                 events.push_back(Event::Follows(leader.clone()));
             }
             _ => {}
@@ -165,19 +165,21 @@ impl Seen {
             .iter()
             .map(|one| (address(one), one.voter))
             .collect();
-        for (address, votes) in &members {
+        for (address, is_voter) in &members {
             let before = self.members.iter().find(|(other, _)| other == address);
             if before.is_none() {
                 events.push_back(Event::Added(address.clone()));
             }
-            if before.is_some_and(|(_, before)| before != votes) || (before.is_none() && *votes) {
-                events.push_back(Event::Votes(address.clone(), *votes));
+            if before.is_some_and(|(_, before)| before != is_voter)
+                || (before.is_none() && *is_voter)
+            {
+                events.push_back(Event::Votes(address.clone(), *is_voter));
             }
         }
-        let gone = self.members.drain(..).map(|(address, _)| address);
-        let gone = gone.filter(|one| members.iter().all(|(other, _)| other != one));
-        events.extend(gone.map(Event::Removed));
-        (self.leads, self.leader, self.members) = (leads, leader, members);
+        let removed = self.members.drain(..).map(|(address, _)| address);
+        let removed = removed.filter(|one| members.iter().all(|(other, _)| other != one));
+        events.extend(removed.map(Event::Removed));
+        (self.is_leader, self.leader, self.members) = (is_leader, leader, members);
     }
 }
 

@@ -16,9 +16,9 @@ use crate::rt::mesh::Outbox;
 use crate::shard::Shard;
 
 use super::host::Message;
-use super::replica::{Held, Replica};
+use super::replica::{Replica, ReplicaStats};
 use super::stamp::Stamp;
-use super::sync::{Exchange, News};
+use super::sync::{Exchange, SyncStatus};
 
 const LOADING: Error = Error::fixed(
     "LOADING this node is waiting for the initial sync of its eventual databases from another node",
@@ -36,15 +36,15 @@ pub struct Eventual {
     pub(super) replica: Option<Box<Replica>>,
     /// On the Raft core of a cluster.
     pub(super) sync: Option<Rc<Exchange>>,
-    pub(super) news: News,
+    pub(super) status: SyncStatus,
     /// Raft core: the last that was sent to the cores.
-    sent_news: Option<News>,
+    sent_status: Option<SyncStatus>,
     /// For the replicas of other cores, by core.
     pub(super) outbox: Vec<Commands>,
     /// Commands of other cores that have not run yet.
     pub(super) inbox: VecDeque<Commands>,
     /// When changes are sent next, on the steady clock.
-    pub(super) next_ms: u64,
+    pub(super) next_push_ms: u64,
     /// This core is out of memory, and can evict nothing.
     pub(super) is_full: bool,
 }
@@ -69,11 +69,11 @@ impl Eventual {
             databases: 0,
             replica: None,
             sync,
-            news: News::default(),
-            sent_news: None,
+            status: SyncStatus::default(),
+            sent_status: None,
             outbox: (0..layout.cores).map(|_| Commands::default()).collect(),
             inbox: VecDeque::new(),
-            next_ms: 0,
+            next_push_ms: 0,
             is_full: false,
         }
     }
@@ -86,33 +86,33 @@ impl Eventual {
 
     /// Whether any is.
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.databases != 0
     }
 
     /// Applies the catalog's `eventual-databases`.
-    pub fn follow(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
+    pub fn on_catalog_change(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
         let databases = catalog.eventual_databases();
         if databases == self.databases {
             return;
         }
-        if !self.is_on() {
+        if !self.is_enabled() {
             // Until the Raft core says otherwise.
-            self.news.is_loading = true;
+            self.status.is_loading = true;
         }
         self.databases = databases;
-        self.sent_news = None;
+        self.sent_status = None;
         if let Some(sync) = &self.sync {
-            sync.turn(self.is_on());
+            sync.set_enabled(self.is_enabled());
         }
-        let Some(shard) = shard.filter(|_| self.is_on()) else {
+        let Some(shard) = shard.filter(|_| self.is_enabled()) else {
             self.replica = None;
             return;
         };
         let new = || Replica::new((shard.id(), shard.shards()), self.seed).into();
         let replica = self.replica.get_or_insert_with(new);
-        replica.declare(databases);
-        replica.follow(true, Stamp::default(), Stamp::default());
+        replica.set_databases(databases);
+        replica.set_sync_status(true, Stamp::default(), Stamp::default());
         let has_keys = |db: u8| !shard.is_lent() && !shard.keyspace().db(db.into()).is_empty();
         for db in (0..16).filter(|db| self.has(*db) && has_keys(*db)) {
             tracing::warn!(
@@ -128,16 +128,24 @@ impl Eventual {
             Message::Commands(commands) => self.inbox.push_back(*commands),
             Message::Changed(changed) => {
                 if let Some(sync) = &self.sync {
-                    sync.note_core(from, changed.forgotten, (changed.gone, changed.is_full));
+                    sync.record_core(
+                        from,
+                        changed.purged_up_to,
+                        (changed.tombstones, changed.is_full),
+                    );
                     if !changed.records.is_empty() {
                         sync.push(&changed.records.into());
                     }
                 }
             }
-            Message::News(news) => {
-                self.news = news;
+            Message::Status(status) => {
+                self.status = status;
                 if let Some(replica) = &mut self.replica {
-                    replica.follow(news.has_peers, news.forgotten, news.ground);
+                    replica.set_sync_status(
+                        status.has_peers,
+                        status.purged_up_to,
+                        status.purge_horizon,
+                    );
                 }
             }
         }
@@ -145,15 +153,15 @@ impl Eventual {
 
     /// Raft core, about ten times a second: drives the sync, and tells the cores its state.
     pub fn tick(&mut self, out: &mut impl Outbox<Message>) {
-        if !self.is_on() || self.core != self.layout.raft_core {
+        if !self.is_enabled() || self.core != self.layout.raft_core {
             return;
         }
-        let news = self
+        let status = self
             .sync
             .as_ref()
-            .map_or_else(News::default, Exchange::tick);
-        if self.sent_news.replace(news) != Some(news) {
-            (0..self.layout.cores).for_each(|core| out.send(core, Message::News(news)));
+            .map_or_else(SyncStatus::default, Exchange::tick);
+        if self.sent_status.replace(status) != Some(status) {
+            (0..self.layout.cores).for_each(|core| out.send(core, Message::Status(status)));
         }
     }
 
@@ -175,20 +183,20 @@ impl Eventual {
     /// Whether other nodes' requests wait for [`Runner::serve_peers`].
     #[inline]
     pub fn has_peer_requests(&self) -> bool {
-        self.sync.as_ref().is_some_and(|sync| sync.has_questions())
+        self.sync.as_ref().is_some_and(|sync| sync.has_requests())
     }
 
     /// In how many ms changes are sent next, if there may be some.
     pub fn next_sync_ms(&self) -> Option<u64> {
-        let sends = self.replica.is_some() && self.news.has_peers;
-        sends.then(|| self.next_ms.saturating_sub(clock::steady_ms()))
+        let sends = self.replica.is_some() && self.status.has_peers;
+        sends.then(|| self.next_push_ms.saturating_sub(clock::monotonic_ms()))
     }
 
     /// The cluster's time; `now_ms` on a node without peers.
     #[inline]
     pub(super) fn now_ms(&self, now_ms: u64) -> u64 {
-        match self.news.has_peers {
-            true => clock::steady_ms().saturating_add_signed(self.news.offset),
+        match self.status.has_peers {
+            true => clock::monotonic_ms().saturating_add_signed(self.status.offset),
             false => now_ms,
         }
     }
@@ -196,7 +204,7 @@ impl Eventual {
     /// Whether this node is out of memory, or another one that would have to take a write too.
     #[inline]
     pub(super) fn is_out_of_memory(&self) -> bool {
-        self.is_full || self.news.is_full
+        self.is_full || self.status.is_full
     }
 
     /// Why a command cannot run in an eventual database now.
@@ -204,7 +212,7 @@ impl Eventual {
     pub fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
         refused_by_eventual(spec, args)
-            .or_else(|| self.news.is_loading.then_some(LOADING))
+            .or_else(|| self.status.is_loading.then_some(LOADING))
             .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
     }
 
@@ -215,17 +223,17 @@ impl Eventual {
     }
 
     /// The size of this core's part.
-    pub fn held(&self) -> Held {
+    pub fn stats(&self) -> ReplicaStats {
         self.replica
             .as_ref()
-            .map(|one| one.held())
+            .map(|one| one.stats())
             .unwrap_or_default()
     }
 
     /// Raft core: the `INFO` fields of the sync between nodes.
     pub fn sync_fields(&self) -> Fields {
-        let sync = self.sync.as_ref().filter(|_| self.is_on());
-        sync.map_or(Vec::new(), |sync| sync.view())
+        let sync = self.sync.as_ref().filter(|_| self.is_enabled());
+        sync.map_or(Vec::new(), |sync| sync.info_fields())
     }
 }
 
@@ -240,8 +248,8 @@ pub fn declare(
 ) -> Result<Change, Error> {
     let change = Change::of_settings(settings);
     let mut next = catalog.clone();
-    let made = next.make(change.clone());
-    made.map_err(|why| Error::new(format!("ERR {why}")))?;
+    let result = next.apply_change(change.clone());
+    result.map_err(|reason| Error::new(format!("ERR {reason}")))?;
     match used.find(|db| next.is_eventual(*db) != catalog.is_eventual(*db)) {
         Some(db) => Err(Error::new(format!(
             "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - database {db} has \

@@ -4,24 +4,24 @@ use crate::command::Spec;
 use crate::keyspace::{Change, EntryRef, Events, WriteHandle};
 use crate::limits::{
     DATABASES, EVENTUAL_EVICTED_MAX, EVENTUAL_EVICTION_SAMPLE, EVENTUAL_EVICTION_STEPS,
-    EVENTUAL_FORGOTTEN_AFTER_MS, EVENTUAL_FORGOTTEN_STEP_MAX, EVENTUAL_STEP_KEYS,
+    EVENTUAL_GC_STEP_MAX, EVENTUAL_STEP_KEYS, EVENTUAL_TOMBSTONE_AGE_MS_MIN,
 };
 use crate::resp::Args;
 use crate::slot::slot_of;
 
 use super::Stamp;
-use super::metadata::Gone;
+use super::metadata::Tombstone;
 use super::replica::Replica;
 use super::state::{State, Times};
 
 impl Replica {
-    /// Removes keys that are past their expiry, as far as `looks` looks bring it: 0 are left where there may be
-    /// more. Answers what changed, of the events that are `heard`.
-    pub fn expire(&mut self, now_ms: u64, looks: &mut usize, heard: Events) -> Vec<Change> {
-        self.sink.ask(heard);
+    /// Removes keys that are past their expiry, as far as `budget` looks bring it: 0 are left where there may be
+    /// more. Answers what changed, of the events that are `events`.
+    pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: Events) -> Vec<Change> {
+        self.sink.set_filter(events);
         let databases = self.databases;
         for db in (0..DATABASES).filter(|db| databases >> db & 1 != 0) {
-            for key in self.keyspace.db_mut(db).take_due(now_ms, looks) {
+            for key in self.keyspace.db_mut(db).take_due(now_ms, budget) {
                 let key = &*key.as_bytes();
                 let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
                 let metadata = &mut self.metadata_by_db[db];
@@ -33,34 +33,34 @@ impl Replica {
                     continue;
                 }
                 // What all nodes know alike leaves all of them without a word.
-                let is_known = times.newest <= self.forgotten;
-                let was_changed = metadata.beside.remove(&hash).is_some();
+                let is_known = times.newest <= self.purged_up_to;
+                let was_changed = metadata.key_meta.remove(&hash).is_some();
                 if self.has_peers && (was_changed || !is_known) {
-                    self.bury(db as u8, hash, slot_of(key), times);
+                    self.add_tombstone(db as u8, hash, slot_of(key), times);
                 }
             }
         }
         self.sink.take()
     }
 
-    /// Removes the oldest keys, until about `bytes` bytes are free or it has taken long: of those that `expire`
+    /// Removes the oldest keys, until about `bytes` bytes are free or it has taken long: of those that `volatile_only`
     /// alone, where only these may go. The other nodes do the same. Answers what changed, and how many bytes it
     /// freed: 0 where no key may go.
     pub fn evict(
         &mut self,
         bytes: u64,
-        expire: bool,
+        volatile_only: bool,
         now_ms: u64,
-        heard: Events,
+        events: Events,
     ) -> (Vec<Change>, u64) {
-        self.sink.ask(heard);
-        if expire {
+        self.sink.set_filter(events);
+        if volatile_only {
             return self.evict_volatile(bytes, now_ms);
         }
         let mut freed = 0;
         for _ in 0..EVENTUAL_EVICTION_STEPS {
             let is_sweeping = self.metadata_by_db.iter().any(|one| one.sweep.is_some());
-            if freed >= bytes || !is_sweeping && !self.lift_floor() {
+            if freed >= bytes || !is_sweeping && !self.raise_floor_for_eviction() {
                 break;
             }
             freed = freed.max(1) + self.sweep_step(now_ms);
@@ -70,18 +70,18 @@ impl Replica {
 
     /// Raises the floor of a database to where it takes about one key in sixteen: of eviction, nothing has to be
     /// remembered but that. Answers whether there are any keys.
-    fn lift_floor(&mut self) -> bool {
-        let Some(db) = self.draw_database(false) else {
+    fn raise_floor_for_eviction(&mut self) -> bool {
+        let Some(db) = self.pick_database(false) else {
             return false;
         };
         let (seed, metadata) = (self.rng.number(), &self.metadata_by_db[db]);
         let database = self.keyspace.db(db);
         let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
-        let begun =
-            |entry: &EntryRef<'_>| metadata.last_begun(self.hasher.hash(entry.key()), *entry);
-        let mut begun: Vec<Stamp> = sample.iter().map(begun).collect();
-        begun.sort_unstable();
-        if let Some(floor) = begun.get(begun.len() / 16).copied() {
+        let starts =
+            |entry: &EntryRef<'_>| metadata.latest_start(self.hasher.hash(entry.key()), *entry);
+        let mut starts: Vec<Stamp> = sample.iter().map(starts).collect();
+        starts.sort_unstable();
+        if let Some(floor) = starts.get(starts.len() / 16).copied() {
             self.raise_floor(db as u8, floor);
         }
         true
@@ -91,7 +91,7 @@ impl Replica {
     fn evict_volatile(&mut self, bytes: u64, now_ms: u64) -> (Vec<Change>, u64) {
         let (mut freed, mut evicted) = (0, 0);
         for _ in 0..DATABASES {
-            let Some(db) = self.draw_database(true) else {
+            let Some(db) = self.pick_database(true) else {
                 break;
             };
             while freed < bytes && evicted < EVENTUAL_EVICTED_MAX {
@@ -116,19 +116,19 @@ impl Replica {
     }
 
     /// A database, each key as likely as any other.
-    fn draw_database(&mut self, expire: bool) -> Option<usize> {
-        let count = |replica: &Replica, db: usize| match expire {
+    fn pick_database(&mut self, volatile_only: bool) -> Option<usize> {
+        let count = |replica: &Replica, db: usize| match volatile_only {
             true => replica.keyspace.db(db).volatile(),
             false => replica.keyspace.db(db).len(),
         };
-        let all: usize = (0..DATABASES).map(|db| count(self, db)).sum();
-        if all == 0 {
+        let total: usize = (0..DATABASES).map(|db| count(self, db)).sum();
+        if total == 0 {
             return None;
         }
-        let mut place = self.rng.below(all);
-        (0..DATABASES).find(|db| match place.checked_sub(count(self, *db)) {
+        let mut position = self.rng.below(total);
+        (0..DATABASES).find(|db| match position.checked_sub(count(self, *db)) {
             Some(rest) => {
-                place = rest;
+                position = rest;
                 false
             }
             None => true,
@@ -144,58 +144,58 @@ impl Replica {
         };
         let (times, version) = (metadata.times_of(hash, entry), entry.version());
         WriteHandle::new(database, &mut self.sink, db, now_ms, version).evict(key, version);
-        metadata.beside.remove(&hash);
+        metadata.key_meta.remove(&hash);
         if self.has_peers {
             metadata.changed.insert(hash);
-            let gone = Times {
-                touched: Stamp::at(now_ms).max(times.newest).next(),
+            let expired = Times {
+                expiry_changed: Stamp::at(now_ms).max(times.newest).next(),
                 expires_at_ms: 1,
                 ..times
             };
-            self.bury(db as u8, hash, slot_of(key), gone);
+            self.add_tombstone(db as u8, hash, slot_of(key), expired);
         }
     }
 
-    /// Forgets deletes that came before `before_ms` of the steady clock, which every node has: looks at one in 64 of
+    /// Forgets deletes that came before `purge_before_ms` of the steady clock, which every node has: looks at one in 64 of
     /// all. Answers up to which stamp deletes are forgotten.
-    pub fn forget(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
+    pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
         let before_s = (before_ms / 1000) as u32;
-        let newest = Stamp::at(now_ms.saturating_sub(EVENTUAL_FORGOTTEN_AFTER_MS));
-        let is_old = |one: &Gone| one.since_s < before_s && one.newest() < newest;
-        let all: usize = self
+        let newest = Stamp::at(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
+        let is_old = |one: &Tombstone| one.since_s < before_s && one.newest() < newest;
+        let total: usize = self
             .metadata_by_db
             .iter()
-            .map(|metadata| metadata.gone.len())
+            .map(|metadata| metadata.tombstones.len())
             .sum();
-        let mut left = (all / 64).clamp(EVENTUAL_STEP_KEYS, EVENTUAL_FORGOTTEN_STEP_MAX);
+        let mut remaining = (total / 64).clamp(EVENTUAL_STEP_KEYS, EVENTUAL_GC_STEP_MAX);
         for _ in 0..DATABASES {
-            let (db, place) = self.forgetting;
-            let gone = &mut self.metadata_by_db[db].gone;
-            let seen: Vec<u64> = { gone.range(place..).take(left) }
-                .map(|(place, _)| *place)
+            let (db, position) = self.purge_cursor;
+            let tombstones = &mut self.metadata_by_db[db].tombstones;
+            let seen: Vec<u64> = { tombstones.range(position..).take(remaining) }
+                .map(|(position, _)| *position)
                 .collect();
-            for place in &seen {
-                if let Some(one) = gone.get(place).copied().filter(is_old) {
-                    gone.remove(place);
-                    self.forgotten = self.forgotten.max(one.newest());
+            for position in &seen {
+                if let Some(one) = tombstones.get(position).copied().filter(is_old) {
+                    tombstones.remove(position);
+                    self.purged_up_to = self.purged_up_to.max(one.newest());
                 }
             }
-            left -= seen.len();
-            if left == 0 {
+            remaining -= seen.len();
+            if remaining == 0 {
                 let next = seen.last().and_then(|last| last.checked_add(1));
-                self.forgetting = next.map_or(((db + 1) % DATABASES, 0), |next| (db, next));
+                self.purge_cursor = next.map_or(((db + 1) % DATABASES, 0), |next| (db, next));
                 break;
             }
-            self.forgetting = ((db + 1) % DATABASES, 0);
+            self.purge_cursor = ((db + 1) % DATABASES, 0);
         }
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::ForgetDeletes) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::PurgeTombstonesEarly) {
             self.metadata_by_db
                 .iter_mut()
-                .for_each(|metadata| metadata.gone.clear());
-            self.forgotten = Stamp::default();
+                .for_each(|metadata| metadata.tombstones.clear());
+            self.purged_up_to = Stamp::default();
         }
-        self.forgotten
+        self.purged_up_to
     }
 
     /// Another node was emptied up to here.
@@ -210,11 +210,11 @@ impl Replica {
     }
 
     /// Goes on with removing what lies below a floor. Answers what changed, and whether there is more to do.
-    pub fn sweep(&mut self, now_ms: u64, heard: Events) -> (Vec<Change>, bool) {
+    pub fn sweep(&mut self, now_ms: u64, events: Events) -> (Vec<Change>, bool) {
         if self.metadata_by_db.iter().all(|one| one.sweep.is_none()) {
             return (Vec::new(), false);
         }
-        self.sink.ask(heard);
+        self.sink.set_filter(events);
         self.sweep_step(now_ms);
         (self.sink.take(), true)
     }
@@ -238,26 +238,26 @@ impl Replica {
             }
         });
         self.metadata_by_db[db].sweep = (next != 0).then_some(next);
-        below.iter().for_each(|key| self.clean(db, key, now_ms));
+        below.iter().for_each(|key| self.sweep_key(db, key, now_ms));
         bytes.saturating_sub(self.keyspace.db(db).bytes()) as u64
     }
 
     /// Takes out what lies below the floor of a database, of one key.
-    fn clean(&mut self, db: usize, key: &[u8], now_ms: u64) {
+    fn sweep_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (metadata, hash) = (&mut self.metadata_by_db[db], self.hasher.hash(key));
         let database = self.keyspace.db_mut(db);
         let Some(entry) = database.table().get(hash, key) else {
             return;
         };
-        if metadata.last_begun(hash, entry) <= metadata.floor {
+        if metadata.latest_start(hash, entry) <= metadata.floor {
             WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
-            metadata.beside.remove(&hash);
+            metadata.key_meta.remove(&hash);
             return;
         }
         // Of a counter, something began later.
         let before = metadata.state_of(hash, entry);
         let mut state = before.clone();
-        state.merge(&State::gone_before(metadata.floor.next()));
+        state.merge(&State::deleted_before(metadata.floor.next()));
         if state != before {
             self.store((db as u8, slot_of(key)), hash, key, state, now_ms);
         }
@@ -265,9 +265,9 @@ impl Replica {
 
     /// The same of the keys that a command names: it finds what will stay.
     #[cold]
-    pub(super) fn clean_named(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) {
-        self.sink.ask(Events::NONE);
-        spec.each_key(args, |at| self.clean(db.into(), args.get(at), now_ms));
+    pub(super) fn sweep_command_keys(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) {
+        self.sink.set_filter(Events::NONE);
+        spec.each_key(args, |at| self.sweep_key(db.into(), args.get(at), now_ms));
         self.sink.take();
     }
 }

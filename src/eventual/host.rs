@@ -14,20 +14,20 @@ use crate::rt::mesh::Outbox;
 use crate::session::Session;
 use crate::shard::Caller;
 
-use super::merging::Asked;
+use super::merging::SyncRequest;
 use super::stamp::Stamp;
-use super::sync::News;
+use super::sync::SyncStatus;
 
 /// The core's services: metrics, notifications, tracking and scatter-gather.
 pub trait Host: Listener + Outbox<Message> {
     /// The changes that follow are made by `caller`.
-    fn act_for(&mut self, caller: &Caller);
+    fn set_caller(&mut self, caller: &Caller);
 
     /// Reports changes that no command on this node has made.
     fn notify(&mut self, changes: &[Change]);
 
     /// Counts a command. Returns its duration in microseconds, if it was timed.
-    fn ran(
+    fn record_command(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
@@ -40,15 +40,15 @@ pub trait Host: Listener + Outbox<Message> {
     fn log_slow(&mut self, request: Request<'_>, us: Option<u64>, session: &Session);
 
     /// The same for a client of another core.
-    fn log_slow_of(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
+    fn log_slow_remote(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
 
-    /// Asks cores, and gives `own` and their answers to `join`. Its reply goes to this client and place.
+    /// Asks cores, and gives `local` and their answers to `join`. Its reply goes to this client and place.
     fn scatter(
         &mut self,
         to: (u64, u32),
         join: Join,
-        own: Option<Answer>,
-        questions: Vec<(usize, Question)>,
+        local: Option<ReplicaResponse>,
+        requests: Vec<(usize, ReplicaRequest)>,
     );
 
     /// The node's memory use, given the size of this core's eventual databases.
@@ -60,33 +60,33 @@ pub enum Message {
     /// For the receiver's replica.
     Commands(Box<Commands>),
     /// To the Raft core: changes for the other nodes.
-    Changed(Box<Changed>),
+    Changed(Box<CoreChanges>),
     /// From the Raft core: the state of the sync between nodes.
-    News(News),
+    Status(SyncStatus),
 }
 
 /// A core's changes, and its state.
-pub struct Changed {
+pub struct CoreChanges {
     pub(super) records: Vec<u8>,
-    /// Tombstones up to here are collected; `gone` remain.
-    pub(super) forgotten: Stamp,
-    pub(super) gone: usize,
+    /// Tombstones up to here are collected; `tombstones` remain.
+    pub(super) purged_up_to: Stamp,
+    pub(super) tombstones: usize,
     /// The core is out of memory.
     pub(super) is_full: bool,
 }
 
 /// A question to one core's replica.
 #[derive(Debug, Clone)]
-pub enum Question {
+pub enum ReplicaRequest {
     /// Its part of a command, encoded as a mutation.
     Part(Vec<u8>, Caller),
     /// A request of another node.
-    Peer(Asked),
+    Peer(SyncRequest),
 }
 
-/// The answer to a [`Question`].
+/// The answer to a [`ReplicaRequest`].
 #[derive(Debug)]
-pub enum Answer {
+pub enum ReplicaResponse {
     /// With the core that answers.
     Part(usize, Reply<'static>),
     Peer(Vec<u8>),
@@ -106,12 +106,12 @@ pub enum Join {
 
 impl Join {
     /// The client's reply. Answers for another node are sent instead, and the reply is null.
-    pub fn finish(&self, answers: impl Iterator<Item = Answer>) -> Reply<'static> {
+    pub fn finish(&self, responses: impl Iterator<Item = ReplicaResponse>) -> Reply<'static> {
         let (mut parts, mut for_peer) = (Vec::new(), Vec::new());
-        for answer in answers {
-            match answer {
-                Answer::Part(core, reply) => parts.push((core, reply)),
-                Answer::Peer(bytes) => for_peer.push(bytes),
+        for response in responses {
+            match response {
+                ReplicaResponse::Part(core, reply) => parts.push((core, reply)),
+                ReplicaResponse::Peer(bytes) => for_peer.push(bytes),
             }
         }
         match self {

@@ -3,49 +3,51 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::client::NOBODY;
+use crate::client::INTERNAL_CLIENT;
 use crate::clock;
-use crate::limits::{EVENTUAL_KEPT_SHARE, EVENTUAL_SIGN_MS, EVENTUAL_TOLD_BYTES, EXPIRE_LOOKS};
+use crate::limits::{
+    EVENTUAL_FLUSH_BYTES, EVENTUAL_HEARTBEAT_MS, EVENTUAL_RESERVE_DIVISOR, EXPIRE_SCAN_KEYS,
+};
 use crate::rt::memory;
 
 use super::databases::Runner;
-use super::host::{Changed, Host, Join, Message, Question};
-use super::merging::Asked;
+use super::host::{CoreChanges, Host, Join, Message, ReplicaRequest};
+use super::merging::SyncRequest;
 
 /// Of `maxmemory`, what eventual databases leave free: 1 in 64. So their keys go before those with a log.
-const FREE_SHARE: u64 = 64;
+const HEADROOM_DIVISOR: u64 = 64;
 
 impl<H: Host> Runner<'_, H> {
     /// Expires, evicts and syncs a little. Once per iteration. Returns whether there is more to do.
     pub fn maintain(&mut self) -> bool {
         let now_ms = self.state.now_ms(self.now_ms);
-        let (heard, mut looks) = (self.host.asked(), EXPIRE_LOOKS);
+        let (events, mut budget) = (self.host.wanted_events(), EXPIRE_SCAN_KEYS);
         let Some(replica) = &mut self.state.replica else {
             return false;
         };
-        let mut changes = replica.expire(now_ms, &mut looks, heard);
-        let (swept, is_sweeping) = replica.sweep(now_ms, heard);
+        let mut changes = replica.expire(now_ms, &mut budget, events);
+        let (swept, is_sweeping) = replica.sweep(now_ms, events);
         changes.extend(swept);
         self.host.notify(&changes);
-        let evicts = self.evict(now_ms);
-        let tells = self.send_changes(now_ms);
-        looks == 0 || is_sweeping || evicts || tells
+        let is_evicting = self.evict(now_ms);
+        let has_unsent = self.send_changes(now_ms);
+        budget == 0 || is_sweeping || is_evicting || has_unsent
     }
 
     /// Removes the oldest keys where memory is full, as `maxmemory-policy` allows.
     fn evict(&mut self, now_ms: u64) -> bool {
-        let limit = self.config.memory_bytes_max(memory::there_is());
-        let in_use = self.host.used_bytes(|| self.state.held().bytes);
-        if limit == 0 || in_use <= limit - limit / FREE_SHARE {
+        let limit = self.config.memory_bytes_max(memory::total_bytes());
+        let in_use = self.host.used_bytes(|| self.state.stats().bytes);
+        if limit == 0 || in_use <= limit - limit / HEADROOM_DIVISOR {
             self.state.is_full = false;
             return false;
         }
-        let wanted = in_use - (limit - limit / FREE_SHARE);
-        let share = wanted.min(limit / FREE_SHARE) / self.state.layout.shards as u64 + 1;
-        let (policy, heard) = (self.catalog.eviction().policy, self.host.asked());
+        let wanted = in_use - (limit - limit / HEADROOM_DIVISOR);
+        let share = wanted.min(limit / HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
+        let (policy, events) = (self.catalog.eviction().policy, self.host.wanted_events());
         if let (Some(_), Some(replica)) = (policy, &self.state.replica)
-            && replica.held().bytes as u64
-                <= limit / EVENTUAL_KEPT_SHARE / self.state.layout.shards as u64
+            && replica.stats().bytes as u64
+                <= limit / EVENTUAL_RESERVE_DIVISOR / self.state.layout.shards as u64
         {
             // Keys with a log make room, which hold the most.
             self.state.is_full = false;
@@ -53,7 +55,7 @@ impl<H: Host> Runner<'_, H> {
         }
         let evicted = match (policy, &mut self.state.replica) {
             (Some(policy), Some(replica)) => {
-                Some(replica.evict(share, policy.volatile, now_ms, heard))
+                Some(replica.evict(share, policy.volatile, now_ms, events))
             }
             _ => None,
         };
@@ -67,28 +69,28 @@ impl<H: Host> Runner<'_, H> {
 
     /// Sends the changed keys to the Raft core, every `eventual-sync-ms`. Returns whether there is more.
     fn send_changes(&mut self, now_ms: u64) -> bool {
-        let steady_ms = clock::steady_ms();
+        let steady_ms = clock::monotonic_ms();
         let Some(replica) = &mut self.state.replica else {
             return false;
         };
-        if !self.state.news.has_peers || steady_ms < self.state.next_ms {
+        if !self.state.status.has_peers || steady_ms < self.state.next_push_ms {
             return false;
         }
         let mut records = Vec::new();
-        let has_more = replica.tell_changed(EVENTUAL_TOLD_BYTES, &mut records);
+        let has_more = replica.encode_changes(EVENTUAL_FLUSH_BYTES, &mut records);
         if !has_more {
             let every_ms = self.config.eventual_sync_ms();
-            self.state.next_ms = steady_ms + every_ms;
+            self.state.next_push_ms = steady_ms + every_ms;
             // Whoever was away hears of it with the next sign.
-            if steady_ms / EVENTUAL_SIGN_MS != (steady_ms + every_ms) / EVENTUAL_SIGN_MS {
-                replica.tell_floors(&mut records);
+            if steady_ms / EVENTUAL_HEARTBEAT_MS != (steady_ms + every_ms) / EVENTUAL_HEARTBEAT_MS {
+                replica.encode_floors(&mut records);
             }
         }
-        let forgotten = replica.forget(self.state.news.before_ms, now_ms);
-        let changed = Changed {
+        let purged_up_to = replica.purge_tombstones(self.state.status.purge_before_ms, now_ms);
+        let changed = CoreChanges {
             records,
-            forgotten,
-            gone: replica.held().gone,
+            purged_up_to,
+            tombstones: replica.stats().tombstones,
             is_full: self.state.is_full,
         };
         let message = Message::Changed(changed.into());
@@ -97,17 +99,17 @@ impl<H: Host> Runner<'_, H> {
     }
 
     /// Answers a question of another node, from this core's replica.
-    pub(super) fn answer_peer(&mut self, asked: &Asked) -> Vec<u8> {
+    pub(super) fn serve_sync_request(&mut self, request: &SyncRequest) -> Vec<u8> {
         let now_ms = self.state.now_ms(self.now_ms);
-        let heard = self.host.asked();
-        let mut answer = Vec::new();
+        let events = self.host.wanted_events();
+        let mut response = Vec::new();
         let Some(replica) = &mut self.state.replica else {
-            return answer;
+            return response;
         };
-        match asked {
-            Asked::List(slice, since) => replica.list(*slice, *since, now_ms, &mut answer),
-            Asked::Fetch(places) => replica.fetch(places, &mut answer),
-            Asked::Take(records) => match replica.take(records, now_ms, heard) {
+        match request {
+            SyncRequest::List(slice, since) => replica.list(*slice, *since, now_ms, &mut response),
+            SyncRequest::Fetch(positions) => replica.fetch(positions, &mut response),
+            SyncRequest::Merge(records) => match replica.merge_records(records, now_ms, events) {
                 Ok(changes) => self.host.notify(&changes),
                 Err(error) => {
                     tracing::error!(
@@ -117,18 +119,18 @@ impl<H: Host> Runner<'_, H> {
                 }
             },
         }
-        answer
+        response
     }
 
     /// Raft core: scatters the requests of other nodes to all cores.
     pub fn serve_peers(&mut self) {
         let Some(sync) = &self.state.sync else { return };
-        for (asked, answer) in sync.take_questions() {
-            let join = Join::Peer(Rc::new(RefCell::new(Some(answer))));
-            let questions =
-                (0..self.state.layout.cores).map(|core| (core, Question::Peer(asked.clone())));
+        for (request, response) in sync.take_requests() {
+            let join = Join::Peer(Rc::new(RefCell::new(Some(response))));
+            let requests = (0..self.state.layout.cores)
+                .map(|core| (core, ReplicaRequest::Peer(request.clone())));
             self.host
-                .scatter((NOBODY, 0), join, None, questions.collect());
+                .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::slot::{shard_of, slot_of};
 use crate::value::{ImageError, Text, Value};
 
 use super::Stamp;
-use super::metadata::{Beside, Counter, Gone, Metadata};
-use super::record::{self, Name, Record};
+use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
+use super::record::{self, Record, RecordKey};
 use super::replica::{Replica, number_of};
 use super::state::{State, Times};
 
@@ -18,13 +18,13 @@ const COMPARED_BYTES: usize = 64;
 
 /// What a node asks its own replicas for another node.
 #[derive(Debug, Clone)]
-pub enum Asked {
+pub enum SyncRequest {
     /// What there is in a slice of the order of scans, as [`items`] reads it. Of deletes, those behind a stamp.
     List(OrderSlice, Stamp),
     /// The records of keys at these places: a database and a place (8 bytes) each.
     Fetch(Bytes),
     /// That these records be taken.
-    Take(Bytes),
+    Merge(Bytes),
 }
 
 /// Bytes of an [`Item`].
@@ -34,29 +34,29 @@ pub const ITEM_BYTES: usize = 29;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
     pub db: u8,
-    pub place: u64,
-    /// Of a counter, `ADDED_TO`.
+    pub position: u64,
+    /// Of a counter, `COUNTER_STAMP`.
     pub written: Stamp,
     /// Another one where anything differs.
-    pub mark: u64,
+    pub fingerprint: u64,
     /// Bytes that its record has, about.
     pub bytes: u32,
 }
 
 /// Instead of when it was written: each node may know what was added that the other does not.
-const ADDED_TO: Stamp = Stamp::END;
+const COUNTER_STAMP: Stamp = Stamp::END;
 
 impl Item {
     /// Whether a node that has `other` of the key has to hear of this one, where they differ.
-    pub fn may_tell(&self, other: &Item) -> bool {
-        self.written >= other.written || other.written == ADDED_TO
+    pub fn should_send(&self, other: &Item) -> bool {
+        self.written >= other.written || other.written == COUNTER_STAMP
     }
 
     fn put(self, out: &mut Vec<u8>) {
         out.push(self.db);
-        out.extend_from_slice(&self.place.to_le_bytes());
+        out.extend_from_slice(&self.position.to_le_bytes());
         out.extend_from_slice(&self.written.0.to_le_bytes());
-        out.extend_from_slice(&self.mark.to_le_bytes());
+        out.extend_from_slice(&self.fingerprint.to_le_bytes());
         out.extend_from_slice(&self.bytes.to_le_bytes());
     }
 }
@@ -72,21 +72,21 @@ pub fn items(list: &[u8]) -> impl Iterator<Item = Item> {
         let bytes = item.last_chunk().copied().unwrap_or_default();
         Item {
             db: item[0],
-            place: number(1),
+            position: number(1),
             written: Stamp(number(9)),
-            mark: number(17),
+            fingerprint: number(17),
             bytes: u32::from_le_bytes(bytes),
         }
     })
 }
 
 /// A number that is another one where states differ.
-fn mark(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
+fn fingerprint(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
     let mut bytes = Vec::with_capacity(128);
     let length = text.len() as u64;
     for number in [
         times.written.0,
-        times.touched.0,
+        times.expiry_changed.0,
         times.expires_at_ms,
         length,
     ] {
@@ -105,42 +105,45 @@ impl Replica {
     pub fn list(&mut self, slice: OrderSlice, since: Stamp, now_ms: u64, out: &mut Vec<u8>) {
         let (metadata_by_db, hasher, databases) =
             (&self.metadata_by_db, &self.hasher, self.databases);
-        self.keyspace.each_of(slice, |db, entry| {
+        self.keyspace.for_each_in(slice, |db, entry| {
             let (metadata, hash) = (&metadata_by_db[usize::from(db)], hasher.hash(entry.key()));
             let times = metadata.times_of(hash, entry);
             let is_expired = entry.is_expired(now_ms);
             if databases >> db & 1 == 0
-                || metadata.last_begun(hash, entry) <= metadata.floor
+                || metadata.latest_start(hash, entry) <= metadata.floor
                 || is_expired && times.newest <= since
             {
                 return;
             }
-            let counter = metadata.beside(hash).and_then(|one| one.counter.as_deref());
+            let counter = metadata
+                .key_meta(hash)
+                .and_then(|one| one.counter.as_deref());
             let text = entry.string().map(|text| text.as_bytes());
-            let mark = match is_expired {
+            let state_hash = match is_expired {
                 // As of one that is gone.
-                true => mark(times, None, b""),
-                false => mark(times, counter, &text.unwrap_or_default()),
+                true => fingerprint(times, None, b""),
+                false => fingerprint(times, counter, &text.unwrap_or_default()),
             };
             let item = Item {
                 db,
-                place: hash.place(),
-                written: counter.map_or(times.written, |_| ADDED_TO),
-                mark,
+                position: hash.sort_key(),
+                written: counter.map_or(times.written, |_| COUNTER_STAMP),
+                fingerprint: state_hash,
                 bytes: entry.bytes() as u32,
             };
             item.put(out);
         });
-        let (first, last) = slice.places();
+        let (first, last) = slice.bounds();
         for (db, metadata) in (0..).zip(metadata_by_db) {
-            let gone = metadata.gone.range(first..=last);
-            for (place, gone) in gone.filter(|(_, gone)| gone.newest() > since.max(metadata.floor))
+            let tombstone = metadata.tombstones.range(first..=last);
+            for (position, tombstone) in
+                tombstone.filter(|(_, tombstone)| tombstone.newest() > since.max(metadata.floor))
             {
                 let item = Item {
                     db,
-                    place: *place,
-                    written: gone.written,
-                    mark: mark(gone.times(), None, b""),
+                    position: *position,
+                    written: tombstone.written,
+                    fingerprint: fingerprint(tombstone.times(), None, b""),
                     bytes: 64,
                 };
                 item.put(out);
@@ -149,126 +152,137 @@ impl Replica {
     }
 
     /// Appends the records of what is asked for.
-    pub fn fetch(&self, places: &[u8], out: &mut Vec<u8>) {
-        let (places, _) = places.as_chunks::<9>();
-        for [db, place @ ..] in places {
+    pub fn fetch(&self, positions: &[u8], out: &mut Vec<u8>) {
+        let (positions, _) = positions.as_chunks::<9>();
+        for [db, position @ ..] in positions {
             if *db < 16 {
-                self.tell(*db, Hash64::at_place(u64::from_le_bytes(*place)), out);
+                self.encode_key(
+                    *db,
+                    Hash64::from_sort_key(u64::from_le_bytes(*position)),
+                    out,
+                );
             }
         }
     }
 
     /// Appends the record of a key, of which something may be known.
-    fn tell(&self, db: u8, hash: Hash64, out: &mut Vec<u8>) {
+    fn encode_key(&self, db: u8, hash: Hash64, out: &mut Vec<u8>) {
         let metadata = &self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         if let Some(entry) = table.find(hash, |_| true) {
             return put_entry(metadata, db, hash, entry, out);
         }
-        if let Some(gone) = metadata.gone(hash) {
-            let name = Name::Place(hash.place());
-            record::put(out, (gone.slot, db), name, gone.times(), (None, &[]));
+        if let Some(tombstone) = metadata.tombstone(hash) {
+            let name = RecordKey::Position(hash.sort_key());
+            record::put(
+                out,
+                (tombstone.slot, db),
+                name,
+                tombstone.times(),
+                (None, &[]),
+            );
         }
     }
 
     /// Appends records of what has changed here, about `bytes_max` bytes. Answers whether there is more.
-    pub fn tell_changed(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
-        if self.telling.is_empty() {
+    pub fn encode_changes(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+        if self.unsent.is_empty() {
             for (db, metadata) in (0..).zip(&mut self.metadata_by_db) {
                 let changed = std::mem::take(&mut metadata.changed);
-                self.telling
+                self.unsent
                     .extend(changed.into_iter().map(|hash| (db, hash)));
             }
         }
         while out.len() < bytes_max
-            && let Some((db, hash)) = self.telling.pop()
+            && let Some((db, hash)) = self.unsent.pop()
         {
-            self.tell(db, hash, out);
+            self.encode_key(db, hash, out);
         }
-        !self.telling.is_empty()
+        !self.unsent.is_empty()
     }
 
     /// Appends how far databases were emptied.
-    pub fn tell_floors(&self, out: &mut Vec<u8>) {
+    pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
             if metadata.floor > Stamp::default() {
                 let times = Times {
                     written: metadata.floor,
                     ..Times::default()
                 };
-                record::put(out, (0, db), Name::Floor, times, (None, &[]));
+                record::put(out, (0, db), RecordKey::Floor, times, (None, &[]));
             }
         }
     }
 
-    /// Takes records of another node. Answers what changed here, of the events that are `heard`.
+    /// Takes records of another node. Answers what changed here, of the events that are `events`.
     ///
     /// # Errors
     /// Where they are none: nothing is changed then.
-    pub fn take(
+    pub fn merge_records(
         &mut self,
         records: &[u8],
         now_ms: u64,
-        heard: Events,
+        events: Events,
     ) -> Result<Vec<Change>, ImageError> {
-        let ((shard, shards), databases) = (self.place, self.databases);
-        let is_own = |slot, db| {
+        let ((shard, shards), databases) = (self.shard, self.databases);
+        let is_local = |slot, db| {
             let is_here = shards == 1 || shard_of(slot, shards) == shard;
             is_here && databases >> db & 1 != 0
         };
-        let records = record::read(records, is_own)?;
-        self.sink.ask(heard);
+        let records = record::read(records, is_local)?;
+        self.sink.set_filter(events);
         for record in records {
             let hash = match record.name {
-                Name::Key(key) => self.hasher.hash(key),
-                Name::Place(place) => Hash64::at_place(place),
-                Name::Floor if databases >> record.db & 1 != 0 => {
+                RecordKey::Key(key) => self.hasher.hash(key),
+                RecordKey::Position(position) => Hash64::from_sort_key(position),
+                RecordKey::Floor if databases >> record.db & 1 != 0 => {
                     self.raise_floor(record.db, record.state.times.written);
                     continue;
                 }
-                Name::Floor => continue,
+                RecordKey::Floor => continue,
             };
-            self.learn(record, hash, now_ms);
+            self.merge_record(record, hash, now_ms);
         }
         Ok(self.sink.take())
     }
 
-    fn learn(&mut self, record: Record<'_>, hash: Hash64, now_ms: u64) {
+    fn merge_record(&mut self, record: Record<'_>, hash: Hash64, now_ms: u64) {
         let (db, theirs) = (record.db, record.state);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
-        let (entry, gone) = (table.find(hash, |_| true), metadata.gone(hash));
-        if entry.is_none() && gone.is_none() {
+        let (entry, tombstone) = (table.find(hash, |_| true), metadata.tombstone(hash));
+        if entry.is_none() && tombstone.is_none() {
             let is_below = theirs.times.written <= metadata.floor
-                && theirs.begun().all(|began| began <= metadata.floor);
+                && theirs.starts().all(|started| started <= metadata.floor);
             // Floors are told by themselves. And a delete that this node has forgotten stays forgotten.
-            if is_below || !theirs.is_any() && theirs.times.newest <= self.forgotten {
+            if is_below || !theirs.has_data() && theirs.times.newest <= self.purged_up_to {
                 return;
             }
         }
         let key = match (record.name, entry) {
-            (Name::Key(key), _) => key.to_vec(),
+            (RecordKey::Key(key), _) => key.to_vec(),
             (_, entry) => entry.map_or_else(Vec::new, |entry| entry.key().to_vec()),
         };
-        let before = match (entry, gone) {
+        let before = match (entry, tombstone) {
             (Some(entry), _) => metadata.state_of(hash, entry),
-            (None, gone) => State {
-                times: gone.map(Gone::times).unwrap_or_default(),
+            (None, tombstone) => State {
+                times: tombstone.map(Tombstone::times).unwrap_or_default(),
                 ..State::default()
             },
         };
         let mut merged = before.clone();
         if metadata.floor > Stamp::default() {
-            merged.merge(&State::gone_before(metadata.floor.next()));
+            merged.merge(&State::deleted_before(metadata.floor.next()));
         }
-        match gone {
+        match tombstone {
             // The last delete is known.
             Some(_) => merged.merge(&theirs),
-            None => merged.merge_late(&theirs, self.forgotten),
+            None => merged.merge_after_purge(&theirs, self.purged_up_to),
         }
         // Whoever said it is to know what is known here.
-        let is_more = merged.times.written > theirs.times.written || merged.parts != theirs.parts;
-        if is_more && self.has_peers {
+        let sender_is_stale =
+            merged.times.written > theirs.times.written || merged.parts != theirs.parts;
+        if sender_is_stale && self.has_peers {
             metadata.changed.insert(hash);
         }
         if merged != before {
@@ -289,22 +303,22 @@ impl Replica {
         let database = self.keyspace.db_mut(db.into());
         let is_here = database.table().find(hash, |_| true).is_some();
         let version = times.newest.0;
-        let mut gate = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
+        let mut handle = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.newest = metadata.newest.max(times.newest);
-        let text = state.text().filter(|_| state.is_there(now_ms));
+        let text = state.text().filter(|_| state.is_live(now_ms));
         let Some(text) = text else {
             if is_here {
-                gate.remove(key);
+                handle.remove(key);
             }
-            metadata.beside.remove(&hash);
-            return self.bury(db, hash, slot, times);
+            metadata.key_meta.remove(&hash);
+            return self.add_tombstone(db, hash, slot, times);
         };
         let value = Value::String(Text::value(&text));
-        gate.set(key, value, times.expires_at_ms);
-        metadata.gone.remove(&hash.place());
-        let before = metadata.beside.remove(&hash);
-        let own = before.and_then(|beside| Some(beside.counter?.own));
+        handle.set(key, value, times.expires_at_ms);
+        metadata.tombstones.remove(&hash.sort_key());
+        let before = metadata.key_meta.remove(&hash);
+        let local_id = before.and_then(|meta| Some(meta.counter?.local_id));
         let is_counter = !state.parts.is_empty();
         let base = state.value.as_deref().map(number_of);
         let counter = match base {
@@ -313,24 +327,26 @@ impl Replica {
             base => is_counter.then(|| {
                 Box::new(Counter {
                     base: base.flatten(),
-                    own: own.filter(|own| has(&state, *own)).unwrap_or(0),
+                    local_id: local_id
+                        .filter(|local_id| has_part(&state, *local_id))
+                        .unwrap_or(0),
                     parts: state.parts,
                 })
             }),
         };
-        let is_plain = times.written == times.newest && times.touched == times.newest;
+        let is_plain = times.written == times.newest && times.expiry_changed == times.newest;
         if counter.is_some() || !is_plain {
-            let beside = Beside {
+            let meta = KeyMeta {
                 written: times.written,
-                touched: times.touched,
+                touched: times.expiry_changed,
                 counter,
             };
-            metadata.beside.insert(hash, beside);
+            metadata.key_meta.insert(hash, meta);
         }
     }
 }
 
-fn has(state: &State, id: u64) -> bool {
+fn has_part(state: &State, id: u64) -> bool {
     let parts = &state.parts;
     parts.binary_search_by_key(&id, |part| part.id).is_ok()
 }
@@ -338,8 +354,10 @@ fn has(state: &State, id: u64) -> bool {
 /// Appends the record of a key that is here.
 fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
     let key = entry.key();
-    let (place, times) = ((slot_of(key), db), metadata.times_of(hash, entry));
-    let counter = metadata.beside(hash).and_then(|one| one.counter.as_deref());
+    let (position, times) = ((slot_of(key), db), metadata.times_of(hash, entry));
+    let counter = metadata
+        .key_meta(hash)
+        .and_then(|one| one.counter.as_deref());
     let text = entry
         .string()
         .map(|text| text.as_bytes())
@@ -348,8 +366,20 @@ fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out
         Some(counter) => {
             let base = counter.base.map(|base| base.to_string());
             let value = base.as_ref().map(|base| base.as_bytes());
-            record::put(out, place, Name::Key(key), times, (value, &counter.parts));
+            record::put(
+                out,
+                position,
+                RecordKey::Key(key),
+                times,
+                (value, &counter.parts),
+            );
         }
-        None => record::put(out, place, Name::Key(key), times, (Some(&text), &[])),
+        None => record::put(
+            out,
+            position,
+            RecordKey::Key(key),
+            times,
+            (Some(&text), &[]),
+        ),
     }
 }

@@ -11,7 +11,7 @@ use super::state::{Part, State, Times};
 
 /// Of a key that was changed since it was set. What the entry has for a version is when that was last.
 #[derive(Debug, Clone, Default)]
-pub struct Beside {
+pub struct KeyMeta {
     pub written: Stamp,
     pub touched: Stamp,
     pub counter: Option<Box<Counter>>,
@@ -23,14 +23,14 @@ pub struct Counter {
     /// What it was set to; `None` where it began with nothing.
     pub base: Option<i64>,
     /// Id of the part that this replica adds to; 0: it has none.
-    pub own: u64,
+    pub local_id: u64,
     /// By id.
     pub parts: Vec<Part>,
 }
 
 /// A key that is gone.
 #[derive(Debug, Clone, Copy)]
-pub struct Gone {
+pub struct Tombstone {
     pub written: Stamp,
     pub touched: Stamp,
     /// Unix ms; 0: it was deleted.
@@ -40,11 +40,11 @@ pub struct Gone {
     pub since_s: u32,
 }
 
-impl Gone {
+impl Tombstone {
     pub fn times(&self) -> Times {
         Times {
             written: self.written,
-            touched: self.touched,
+            expiry_changed: self.touched,
             newest: self.newest(),
             expires_at_ms: self.expires_at_ms,
         }
@@ -58,9 +58,9 @@ impl Gone {
 /// The books of a database.
 #[derive(Default)]
 pub struct Metadata {
-    pub beside: HashMap<Hash64, Beside, FixedState>,
-    /// In the order of scans ([`Hash64::place`]).
-    pub gone: BTreeMap<u64, Gone>,
+    pub key_meta: HashMap<Hash64, KeyMeta, FixedState>,
+    /// In the order of scans ([`Hash64::sort_key`]).
+    pub tombstones: BTreeMap<u64, Tombstone>,
     /// What began up to here is gone.
     pub floor: Stamp,
     /// The newest stamp there ever was.
@@ -73,18 +73,18 @@ pub struct Metadata {
 
 impl Metadata {
     #[inline]
-    pub fn beside(&self, hash: Hash64) -> Option<&Beside> {
-        match self.beside.is_empty() {
+    pub fn key_meta(&self, hash: Hash64) -> Option<&KeyMeta> {
+        match self.key_meta.is_empty() {
             true => None,
-            false => self.beside.get(&hash),
+            false => self.key_meta.get(&hash),
         }
     }
 
     #[inline]
-    pub fn gone(&self, hash: Hash64) -> Option<&Gone> {
-        match self.gone.is_empty() {
+    pub fn tombstone(&self, hash: Hash64) -> Option<&Tombstone> {
+        match self.tombstones.is_empty() {
             true => None,
-            false => self.gone.get(&hash.place()),
+            false => self.tombstones.get(&hash.sort_key()),
         }
     }
 
@@ -92,27 +92,27 @@ impl Metadata {
     #[inline]
     pub fn times_of(&self, hash: Hash64, entry: EntryRef<'_>) -> Times {
         let newest = Stamp(entry.version());
-        let beside = self.beside(hash);
+        let meta = self.key_meta(hash);
         Times {
-            written: beside.map_or(newest, |beside| beside.written),
-            touched: beside.map_or(newest, |beside| beside.touched),
+            written: meta.map_or(newest, |meta| meta.written),
+            expiry_changed: meta.map_or(newest, |meta| meta.touched),
             newest,
             expires_at_ms: entry.expires_at_ms(),
         }
     }
 
     /// Up to where a floor has to rise to take all of a key.
-    pub fn last_begun(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
-        let beside = self.beside(hash);
-        let counter = beside.and_then(|one| one.counter.as_deref());
+    pub fn latest_start(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
+        let meta = self.key_meta(hash);
+        let counter = meta.and_then(|one| one.counter.as_deref());
         let parts = counter.iter().flat_map(|counter| &counter.parts);
-        let written = beside.map_or(Stamp(entry.version()), |one| one.written);
-        parts.map(|part| part.began).fold(written, Stamp::max)
+        let written = meta.map_or(Stamp(entry.version()), |one| one.written);
+        parts.map(|part| part.started).fold(written, Stamp::max)
     }
 
     /// All that is known of a key that is there.
     pub fn state_of(&self, hash: Hash64, entry: EntryRef<'_>) -> State {
-        let counter = self.beside(hash).and_then(|one| one.counter.as_deref());
+        let counter = self.key_meta(hash).and_then(|one| one.counter.as_deref());
         let text = || entry.string().map(|text| text.as_bytes().into_owned());
         State {
             times: self.times_of(hash, entry),

@@ -35,10 +35,10 @@ mod sync;
 mod tests;
 
 pub use databases::{Eventual, Runner, declare};
-pub use host::{Answer, Host, Join, Message, Question};
-pub use replica::Held;
+pub use host::{Host, Join, Message, ReplicaRequest, ReplicaResponse};
+pub use replica::ReplicaStats;
 pub use routing::{NO_LEVEL, NO_WATCH, no_args};
 pub use sync::{EVENTUAL, Exchange};
 
-use merging::{Asked, Item, items};
+use merging::{Item, SyncRequest, items};
 use stamp::Stamp;

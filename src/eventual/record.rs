@@ -27,10 +27,10 @@ const IS_FLOOR: u8 = 4;
 
 /// Which key it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Name<'r> {
+pub enum RecordKey<'r> {
     Key(&'r [u8]),
-    /// As [`Hash64::place`](crate::keyspace::Hash64::place).
-    Place(u64),
+    /// As [`Hash64::sort_key`](crate::keyspace::Hash64::sort_key).
+    Position(u64),
     /// None: everything up to `written` is gone.
     Floor,
 }
@@ -40,7 +40,7 @@ pub enum Name<'r> {
 pub struct Record<'r> {
     pub slot: u16,
     pub db: u8,
-    pub name: Name<'r>,
+    pub name: RecordKey<'r>,
     pub state: State,
 }
 
@@ -48,106 +48,106 @@ pub struct Record<'r> {
 pub fn put(
     out: &mut Vec<u8>,
     (slot, db): (u16, u8),
-    name: Name<'_>,
+    name: RecordKey<'_>,
     times: Times,
     (value, parts): (Option<&[u8]>, &[Part]),
 ) {
-    let begin = out.len();
+    let start = out.len();
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&slot.to_le_bytes());
     let kind = match name {
-        Name::Key(_) => HAS_KEY,
-        Name::Place(_) => 0,
-        Name::Floor => IS_FLOOR,
+        RecordKey::Key(_) => HAS_KEY,
+        RecordKey::Position(_) => 0,
+        RecordKey::Floor => IS_FLOOR,
     };
     out.extend_from_slice(&[db, kind | if value.is_some() { HAS_VALUE } else { 0 }]);
-    for number in [times.written.0, times.touched.0, times.newest.0] {
+    for number in [times.written.0, times.expiry_changed.0, times.newest.0] {
         out.extend_from_slice(&number.to_le_bytes());
     }
     out.extend_from_slice(&times.expires_at_ms.to_le_bytes());
     match name {
-        Name::Key(key) => {
+        RecordKey::Key(key) => {
             out.extend_from_slice(&(key.len() as u32).to_le_bytes());
             out.extend_from_slice(key);
         }
-        Name::Place(place) => out.extend_from_slice(&place.to_le_bytes()),
-        Name::Floor => {}
+        RecordKey::Position(position) => out.extend_from_slice(&position.to_le_bytes()),
+        RecordKey::Floor => {}
     }
     out.extend_from_slice(&(parts.len() as u16).to_le_bytes());
     for part in parts {
         out.extend_from_slice(&part.id.to_le_bytes());
-        out.extend_from_slice(&part.began.0.to_le_bytes());
+        out.extend_from_slice(&part.started.0.to_le_bytes());
         out.extend_from_slice(&part.changes.to_le_bytes());
         out.extend_from_slice(&part.amount.to_le_bytes());
     }
     out.extend_from_slice(value.unwrap_or_default());
-    let length = (out.len() - begin - 4) as u32;
-    out[begin..begin + 4].copy_from_slice(&length.to_le_bytes());
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The records in `bytes`, of which those that `are_wanted` by their slot and database.
+/// The records in `bytes`, of which those that `is_wanted` by their slot and database.
 ///
 /// # Errors
 /// Where they are cut, or none.
 pub fn read(
     bytes: &[u8],
-    are_wanted: impl Fn(u16, u8) -> bool,
+    is_wanted: impl Fn(u16, u8) -> bool,
 ) -> Result<Vec<Record<'_>>, ImageError> {
     let (mut all, mut records) = (ImageReader::new(bytes), Vec::new());
     while !all.rest().is_empty() {
-        let mut one = ImageReader::new(all.field()?);
-        let (slot, db, flags) = (one.u16()?, one.byte()?, one.byte()?);
+        let mut record = ImageReader::new(all.field()?);
+        let (slot, db, flags) = (record.u16()?, record.byte()?, record.byte()?);
         if usize::from(slot) >= SLOTS || usize::from(db) >= DATABASES {
             return Err(ImageError("slot or database out of range"));
         }
-        if are_wanted(slot, db) || flags & IS_FLOOR != 0 {
-            records.push(read_one(&mut one, slot, db, flags)?);
+        if is_wanted(slot, db) || flags & IS_FLOOR != 0 {
+            records.push(read_one(&mut record, slot, db, flags)?);
         }
     }
     Ok(records)
 }
 
 fn read_one<'r>(
-    one: &mut ImageReader<'r>,
+    record: &mut ImageReader<'r>,
     slot: u16,
     db: u8,
     flags: u8,
 ) -> Result<Record<'r>, ImageError> {
-    let mut stamp = || match Stamp(one.u64()?) {
+    let mut stamp = || match Stamp(record.u64()?) {
         stamp if stamp < Stamp::END => Ok(stamp),
         _ => Err(ImageError("invalid timestamp")),
     };
-    let (written, touched, newest) = (stamp()?, stamp()?, stamp()?);
+    let (written, expiry_changed, newest) = (stamp()?, stamp()?, stamp()?);
     let times = Times {
         written,
-        touched,
+        expiry_changed,
         newest,
-        expires_at_ms: one.u64()?,
+        expires_at_ms: record.u64()?,
     };
     let name = match flags & !HAS_VALUE {
-        HAS_KEY => Name::Key(one.field()?),
-        0 => Name::Place(one.u64()?),
-        IS_FLOOR => Name::Floor,
+        HAS_KEY => RecordKey::Key(record.field()?),
+        0 => RecordKey::Position(record.u64()?),
+        IS_FLOOR => RecordKey::Floor,
         _ => return Err(ImageError("unknown flags")),
     };
     let mut parts: Vec<Part> = Vec::new();
-    for _ in 0..one.u16()? {
+    for _ in 0..record.u16()? {
         let part = Part {
-            id: one.u64()?,
-            began: Stamp(one.u64()?),
-            changes: one.u64()?,
-            amount: one.u64()? as i64,
+            id: record.u64()?,
+            started: Stamp(record.u64()?),
+            changes: record.u64()?,
+            amount: record.u64()? as i64,
         };
-        if part.began >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
+        if part.started >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
             return Err(ImageError("counter parts out of order"));
         }
         parts.push(part);
     }
     let has_value = flags & HAS_VALUE != 0;
-    if !has_value && !one.rest().is_empty() {
+    if !has_value && !record.rest().is_empty() {
         return Err(ImageError("trailing bytes"));
     }
-    let value = has_value.then(|| one.rest().to_vec());
+    let value = has_value.then(|| record.rest().to_vec());
     let state = State {
         times,
         value,
@@ -166,33 +166,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_back_and_damage_does_not() {
+    fn records_round_trip_and_corruption_is_rejected() {
         let times = Times {
             written: Stamp(1),
-            touched: Stamp(2),
+            expiry_changed: Stamp(2),
             newest: Stamp(3),
             expires_at_ms: 4,
         };
         let part = |id| Part {
             id,
-            began: Stamp(3),
+            started: Stamp(3),
             changes: 2,
             amount: -3,
         };
         let mut bytes = Vec::new();
         let parts = [part(1), part(9)];
-        let names = [Name::Key(b"key"), Name::Place(77), Name::Floor];
+        let names = [
+            RecordKey::Key(b"key"),
+            RecordKey::Position(77),
+            RecordKey::Floor,
+        ];
         for (name, value) in names.into_iter().zip([Some(&b"value"[..]), None, None]) {
             put(&mut bytes, (5, 14), name, times, (value, &parts));
         }
         let records = read(&bytes, |_, _| true).unwrap();
         assert_eq!(
-            records.iter().map(|one| one.name).collect::<Vec<_>>(),
+            records.iter().map(|record| record.name).collect::<Vec<_>>(),
             names
         );
         assert_eq!(records[0].state.value, Some(b"value".to_vec()));
-        assert!(records.iter().all(|one| one.state.times == times));
-        assert!(records.iter().all(|one| one.state.parts == parts));
+        assert!(records.iter().all(|record| record.state.times == times));
+        assert!(records.iter().all(|record| record.state.parts == parts));
         // Whoever has other slots hears of floors alone.
         assert_eq!(read(&bytes, |_, _| false).unwrap().len(), 1);
         for cut in 1..bytes.len() {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::clock;
-use crate::command::{At, Context, Denied, Fanout, Flags, Listener, Rng, Spec, added_by, run};
+use crate::command::{
+    ChangeOrigin, Context, Denied, Fanout, Flags, Listener, Rng, Spec, added_by, run,
+};
 use crate::keyspace::{Change, ChangeSink, Event, Events, Hash64, Keyspace, Table, WriteHandle};
 use crate::limits::DATABASES;
 use crate::metrics::Timing;
@@ -13,15 +15,15 @@ use crate::resp::{Args, Reply, parse_int};
 use crate::slot::slot_of;
 
 use super::Stamp;
-use super::metadata::{Beside, Counter, Gone, Metadata};
+use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
 use super::state::{Part, State, Times};
 
 /// What the books need to hear of.
-pub(super) const HEARD: Events = Events::of(&[
+pub(super) const METADATA_EVENTS: Events = Events::of(&[
     Event::Created,
     Event::Written,
     Event::ExpirySet,
-    Event::ExpiryTaken,
+    Event::ExpiryRemoved,
     Event::Removed,
     Event::Expired,
     Event::Flushed,
@@ -34,26 +36,26 @@ pub struct Replica {
     pub(super) sink: ChangeSink,
     pub(super) rng: Rng,
     /// This shard, and how many there are.
-    pub(super) place: (usize, usize),
+    pub(super) shard: (usize, usize),
     /// Hashes keys as the keyspace does.
     pub(super) hasher: Table,
     /// Deletes up to here are forgotten.
-    pub(super) forgotten: Stamp,
+    pub(super) purged_up_to: Stamp,
     /// Some node has forgotten deletes up to here: what is written now is newer.
-    pub(super) ground: Stamp,
+    pub(super) purge_horizon: Stamp,
     /// There are other nodes, who are to hear of changes.
     pub(super) has_peers: bool,
     /// Where the search for deletes that may be forgotten goes on: database, and place.
-    pub(super) forgetting: (usize, u64),
+    pub(super) purge_cursor: (usize, u64),
     /// Keys to be told, taken out of the books.
-    pub(super) telling: Vec<(u8, Hash64)>,
+    pub(super) unsent: Vec<(u8, Hash64)>,
     /// Which databases are eventual: bit n for database n.
     pub(super) databases: u16,
     /// Up to where the command that runs empties a database; 0: up to all that there is.
-    emptying: Stamp,
-    revised: Option<Arc<Catalog>>,
-    noted: Vec<Noted>,
-    lives: Vec<Life>,
+    flush_floor: Stamp,
+    changed_catalog: Option<Arc<Catalog>>,
+    events: Vec<KeyEvent>,
+    updates: Vec<KeyUpdate>,
 }
 
 /// A command for the replica.
@@ -71,19 +73,19 @@ pub struct Request<'r> {
 
 /// What a replica holds, for `INFO`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct ReplicaStats {
     pub keys: usize,
     /// Deletes that are remembered.
-    pub gone: usize,
+    pub tombstones: usize,
     /// Bytes of all of it, about.
     pub bytes: usize,
 }
 
-impl Held {
+impl ReplicaStats {
     /// With what another core holds.
-    pub fn add(&mut self, other: Held) {
+    pub fn add(&mut self, other: ReplicaStats) {
         self.keys += other.keys;
-        self.gone += other.gone;
+        self.tombstones += other.tombstones;
         self.bytes += other.bytes;
     }
 
@@ -92,14 +94,14 @@ impl Held {
         let field = |name: &str, value: usize| (format!("eventual_{name}"), value.to_string());
         [
             field("keys", self.keys),
-            field("deletes_remembered", self.gone),
+            field("deletes_remembered", self.tombstones),
             field("bytes", self.bytes),
         ]
     }
 }
 
 /// An event of a key of the command that runs.
-struct Noted {
+struct KeyEvent {
     hash: Hash64,
     /// Of a key that is gone.
     slot: u16,
@@ -109,48 +111,48 @@ struct Noted {
 }
 
 /// What a command finds of one of its keys, and what it makes of it.
-struct Life {
+struct KeyUpdate {
     hash: Hash64,
     slot: u16,
     times: Times,
     /// What was there before this is gone, where there is nothing.
-    gone_before: Stamp,
-    is_there: bool,
+    deleted_before: Stamp,
+    exists: bool,
     is_changed: bool,
     /// The counter began with this command.
-    begins: bool,
+    creates_counter: bool,
     changes: u64,
     amount: i64,
 }
 
-impl Life {
+impl KeyUpdate {
     /// Follows an event of the command that has this stamp.
-    fn follow(&mut self, noted: &Noted, stamp: Stamp) {
+    fn apply(&mut self, event: &KeyEvent, stamp: Stamp) {
         let is_new = self.times.written == stamp;
-        match (noted.event, noted.added) {
+        match (event.event, event.added) {
             (Event::Created, Some(by)) if !is_new => {
-                let begin = self.gone_before;
-                (self.times.written, self.times.touched) = (begin, begin);
-                (self.begins, self.changes, self.amount) = (true, 1, by);
-                self.is_there = true;
+                let start = self.deleted_before;
+                (self.times.written, self.times.expiry_changed) = (start, start);
+                (self.creates_counter, self.changes, self.amount) = (true, 1, by);
+                self.exists = true;
             }
             (Event::Written, Some(by)) if !is_new => {
                 self.changes += 1;
                 self.amount = self.amount.wrapping_add(by);
             }
             (Event::Created | Event::Written, _) => {
-                (self.times.written, self.times.touched) = (stamp, stamp);
-                (self.begins, self.changes, self.amount) = (false, 0, 0);
-                self.is_there = true;
+                (self.times.written, self.times.expiry_changed) = (stamp, stamp);
+                (self.creates_counter, self.changes, self.amount) = (false, 0, 0);
+                self.exists = true;
             }
-            (Event::ExpirySet | Event::ExpiryTaken, _) => self.times.touched = stamp,
+            (Event::ExpirySet | Event::ExpiryRemoved, _) => self.times.expiry_changed = stamp,
             (Event::Removed, _) => {
-                (self.times.written, self.times.touched) = (stamp, stamp);
+                (self.times.written, self.times.expiry_changed) = (stamp, stamp);
                 self.times.expires_at_ms = 0;
-                (self.is_there, self.slot, self.changes) = (false, noted.slot, 0);
+                (self.exists, self.slot, self.changes) = (false, event.slot, 0);
             }
             (Event::Expired, _) => {
-                (self.is_there, self.slot, self.changes) = (false, noted.slot, 0);
+                (self.exists, self.slot, self.changes) = (false, event.slot, 0);
             }
             _ => return,
         }
@@ -159,17 +161,19 @@ impl Life {
 }
 
 /// Hears for the books what a command does.
-struct Ear<'e, L> {
+struct EventRecorder<'e, L> {
     listener: &'e mut L,
-    noted: &'e mut Vec<Noted>,
+    events: &'e mut Vec<KeyEvent>,
     hasher: &'e Table,
 }
 
-impl<L: Listener> Listener for Ear<'_, L> {
+impl<L: Listener> Listener for EventRecorder<'_, L> {
     #[inline]
-    fn asked(&self) -> Events {
+    fn wanted_events(&self) -> Events {
         // A Redis that follows is sent what is in the log: nobody would take what is written down for it here.
-        HEARD.or(self.listener.asked()).not_passed_on()
+        METADATA_EVENTS
+            .or(self.listener.wanted_events())
+            .without_propagation()
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
@@ -180,14 +184,17 @@ impl<L: Listener> Listener for Ear<'_, L> {
         self.listener.script_calls(db, spec, args);
     }
 
-    fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         let added = added_by(spec, args);
-        for change in changes.iter().filter(|change| HEARD.has(change.event)) {
+        for change in changes
+            .iter()
+            .filter(|change| METADATA_EVENTS.has(change.event))
+        {
             let key = change.key.bytes().unwrap_or_default();
-            let is_gone = matches!(change.event, Event::Removed | Event::Expired);
-            self.noted.push(Noted {
+            let is_deleted = matches!(change.event, Event::Removed | Event::Expired);
+            self.events.push(KeyEvent {
                 hash: self.hasher.hash(key),
-                slot: if is_gone { slot_of(key) } else { 0 },
+                slot: if is_deleted { slot_of(key) } else { 0 },
                 event: change.event,
                 added,
             });
@@ -195,12 +202,12 @@ impl<L: Listener> Listener for Ear<'_, L> {
         self.listener.changed(at, spec, args, changes);
     }
 
-    fn begin(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.listener.begin(spec, args)
+    fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+        self.listener.start_nested(spec, args)
     }
 
-    fn ended(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
-        self.listener.ended(spec, args, timing, reply);
+    fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
+        self.listener.finish_nested(spec, args, timing, reply);
     }
 
     fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
@@ -210,24 +217,24 @@ impl<L: Listener> Listener for Ear<'_, L> {
 
 impl Replica {
     /// Shard `place.0` of `place.1`, empty; `seed` fixes the order of scans, the same on all nodes.
-    pub fn new(place: (usize, usize), seed: u64) -> Replica {
+    pub fn new(shard: (usize, usize), seed: u64) -> Replica {
         Replica {
             keyspace: Keyspace::new(seed),
             metadata_by_db: (0..DATABASES).map(|_| Metadata::default()).collect(),
             sink: ChangeSink::default(),
             rng: Rng::new(rand::random()),
-            place,
+            shard,
             hasher: Table::new(seed),
-            forgotten: Stamp::default(),
-            ground: Stamp::default(),
+            purged_up_to: Stamp::default(),
+            purge_horizon: Stamp::default(),
             has_peers: false,
-            forgetting: (0, 0),
-            telling: Vec::new(),
+            purge_cursor: (0, 0),
+            unsent: Vec::new(),
             databases: 0,
-            emptying: Stamp::default(),
-            revised: None,
-            noted: Vec::new(),
-            lives: Vec::new(),
+            flush_floor: Stamp::default(),
+            changed_catalog: None,
+            events: Vec::new(),
+            updates: Vec::new(),
         }
     }
 
@@ -237,29 +244,29 @@ impl Replica {
     }
 
     /// O(databases).
-    pub fn held(&self) -> Held {
-        let gone = self
+    pub fn stats(&self) -> ReplicaStats {
+        let tombstones = self
             .metadata_by_db
             .iter()
-            .map(|metadata| metadata.gone.len())
+            .map(|metadata| metadata.tombstones.len())
             .sum();
-        let beside: usize = self
+        let meta_count: usize = self
             .metadata_by_db
             .iter()
-            .map(|metadata| metadata.beside.len())
+            .map(|metadata| metadata.key_meta.len())
             .sum();
         let databases = || self.keyspace.databases();
-        Held {
+        ReplicaStats {
             keys: databases().map(|db| db.len()).sum(),
-            gone,
+            tombstones,
             bytes: databases().map(|db| db.bytes()).sum::<usize>()
-                + gone * 2 * size_of::<(u64, Gone)>()
-                + beside * 2 * size_of::<(Hash64, Beside)>(),
+                + tombstones * 2 * size_of::<(u64, Tombstone)>()
+                + meta_count * 2 * size_of::<(Hash64, KeyMeta)>(),
         }
     }
 
     /// These databases are eventual from now on, bit n for database n. Those that are no more, or were not, are empty.
-    pub fn declare(&mut self, databases: u16) {
+    pub fn set_databases(&mut self, databases: u16) {
         let changed = self.databases ^ databases;
         for db in (0..DATABASES).filter(|db| changed >> db & 1 != 0) {
             self.metadata_by_db[db] = Metadata::default();
@@ -269,72 +276,78 @@ impl Replica {
         self.databases = databases;
     }
 
-    /// There are other nodes or not. This one has forgotten deletes up to `forgotten`, and some node up to `ground`.
-    pub fn follow(&mut self, has_peers: bool, forgotten: Stamp, ground: Stamp) {
+    /// There are other nodes or not. This one has forgotten deletes up to `purged_up_to`, and some node up to `purge_horizon`.
+    pub fn set_sync_status(&mut self, has_peers: bool, purged_up_to: Stamp, purge_horizon: Stamp) {
         if self.has_peers && !has_peers {
             for metadata in &mut self.metadata_by_db {
                 metadata.changed.clear();
-                metadata.gone.clear();
+                metadata.tombstones.clear();
             }
         }
         if has_peers && !self.has_peers {
             // Of a node that was alone, nobody knows what it deleted.
             let newest = self.metadata_by_db.iter().map(|metadata| metadata.newest);
-            self.forgotten = newest.fold(self.forgotten, Stamp::max);
+            self.purged_up_to = newest.fold(self.purged_up_to, Stamp::max);
         }
         self.has_peers = has_peers;
-        self.forgotten = self.forgotten.max(forgotten);
-        self.ground = self.ground.max(ground).max(self.forgotten);
+        self.purged_up_to = self.purged_up_to.max(purged_up_to);
+        self.purge_horizon = self.purge_horizon.max(purge_horizon).max(self.purged_up_to);
     }
 
-    /// Runs a command on keys of this shard, and lets `answer` see its reply. `listener` hears of changes.
+    /// Runs a command on keys of this shard, and lets `on_reply` see its reply. `listener` hears of changes.
     #[inline]
     pub fn run<L: Listener>(
         &mut self,
         request: Request<'_>,
         catalog: &Catalog,
         listener: &mut L,
-        answer: impl FnOnce(&mut L, &Reply<'_>),
+        on_reply: impl FnOnce(&mut L, &Reply<'_>),
     ) {
         let (db, args) = (request.db, request.args);
         let stamp = match request.spec.flags.has(Flags::READONLY) {
             true => Stamp::default(),
-            false => self.look(request.spec, db, args, request.now_ms),
+            false => self.prepare_write(request.spec, db, args, request.now_ms),
         };
         let mut context = Context {
             keyspace: &mut self.keyspace,
             others: &mut [],
             catalog,
-            revised: &mut self.revised,
+            changed_catalog: &mut self.changed_catalog,
             user: request.user,
             sink: &mut self.sink,
             db: db.into(),
             now_ms: request.now_ms,
-            keys_ms: request.now_ms,
+            expiry_cutoff_ms: request.now_ms,
             version: stamp.0,
             rng: &mut self.rng,
-            shard: self.place.0,
-            shards: self.place.1,
+            shard: self.shard.0,
+            shards: self.shard.1,
             resp3: request.resp3,
             is_memory_full: request.is_memory_full,
             is_legacy: false,
-            publishes: true,
+            is_origin: true,
             in_script: false,
             reply_bytes_max: None,
-            census: None,
+            subscriber_counts: None,
         };
-        let mut ear = Ear {
+        let mut recorder = EventRecorder {
             listener,
-            noted: &mut self.noted,
+            events: &mut self.events,
             hasher: &self.hasher,
         };
-        run(request.spec, &mut context, args, &mut ear, |ear, reply| {
-            answer(ear.listener, reply);
-        });
+        run(
+            request.spec,
+            &mut context,
+            args,
+            &mut recorder,
+            |recorder, reply| {
+                on_reply(recorder.listener, reply);
+            },
+        );
         // A script that is new is kept by way of the log.
-        self.revised = None;
-        if !self.noted.is_empty() {
-            self.settle(db, stamp);
+        self.changed_catalog = None;
+        if !self.events.is_empty() {
+            self.finish_write(db, stamp);
         }
     }
 
@@ -344,88 +357,91 @@ impl Replica {
             Stamp::at(now_ms).last_of_ms(),
             self.metadata_by_db[usize::from(db)].newest,
         );
-        match newest > now.a_second_on() {
+        match newest > now.plus_one_second() {
             true => now,
             false => now.max(newest),
         }
     }
 
     /// As [`Replica::run`], of a command that empties a database up to `floor`.
-    pub fn empty<L: Listener>(
+    pub fn run_flush<L: Listener>(
         &mut self,
         request: Request<'_>,
         floor: Stamp,
         catalog: &Catalog,
         listener: &mut L,
-        answer: impl FnOnce(&mut L, &Reply<'_>),
+        on_reply: impl FnOnce(&mut L, &Reply<'_>),
     ) {
         let db = request.db;
         // What is newer by far has its stamp from a clock that was ahead once.
         let mut ahead = Vec::new();
-        if self.has_peers && self.metadata_by_db[usize::from(db)].newest > floor.a_second_on() {
+        if self.has_peers && self.metadata_by_db[usize::from(db)].newest > floor.plus_one_second() {
             let entries = self.keyspace.db(db.into()).table().iter();
             for entry in entries.filter(|entry| entry.version() > floor.0) {
-                let gone = State::gone_before(Stamp(entry.version()).next());
+                let deleted = State::deleted_before(Stamp(entry.version()).next());
                 let key = entry.key();
-                ahead.push((self.hasher.hash(key), slot_of(key), gone.times));
+                ahead.push((self.hasher.hash(key), slot_of(key), deleted.times));
             }
         }
-        self.emptying = floor;
-        self.run(request, catalog, listener, answer);
-        self.emptying = Stamp::default();
+        self.flush_floor = floor;
+        self.run(request, catalog, listener, on_reply);
+        self.flush_floor = Stamp::default();
         if self.metadata_by_db[usize::from(db)].floor < floor {
             // There was nothing.
-            self.flushed(db, floor);
+            self.on_flush(db, floor);
         }
         for (hash, slot, times) in ahead {
-            self.bury(db, hash, slot, times);
+            self.add_tombstone(db, hash, slot, times);
             self.metadata_by_db[usize::from(db)].changed.insert(hash);
         }
     }
 
     /// Looks at the keys of a write, and gives it a stamp: newer than all that is known of them.
     #[inline]
-    fn look(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
+    fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
         if self.metadata_by_db[usize::from(db)].sweep.is_some() {
-            self.clean_named(spec, db, args, now_ms);
+            self.sweep_command_keys(spec, db, args, now_ms);
         }
         let (metadata, table) = (
             &self.metadata_by_db[usize::from(db)],
             self.keyspace.db(db.into()).table(),
         );
-        let ground = self.ground.max(metadata.floor);
-        let mut stamp = Stamp::at(now_ms).max(ground.next());
+        let purge_horizon = self.purge_horizon.max(metadata.floor);
+        let mut stamp = Stamp::at(now_ms).max(purge_horizon.next());
         if !spec.has_keys() {
             // What goes with the whole database is older.
-            return match self.emptying {
+            return match self.flush_floor {
                 Stamp(0) => stamp.max(metadata.newest),
                 floor => floor,
             };
         }
-        let lives = &mut self.lives;
-        lives.clear();
+        let updates = &mut self.updates;
+        updates.clear();
         spec.each_key(args, |at| {
             let key = args.get(at);
             let hash = table.hash(key);
             let entry = table.get(hash, key);
             let times = match entry {
                 Some(entry) => metadata.times_of(hash, entry),
-                None => metadata.gone(hash).map(Gone::times).unwrap_or_default(),
+                None => metadata
+                    .tombstone(hash)
+                    .map(Tombstone::times)
+                    .unwrap_or_default(),
             };
-            let is_over = entry.is_none_or(|entry| entry.is_expired(now_ms));
-            let gone_before = match is_over {
+            let is_absent = entry.is_none_or(|entry| entry.is_expired(now_ms));
+            let deleted_before = match is_absent {
                 true => times.end(now_ms).max(metadata.floor).next(),
                 false => Stamp::default(),
             };
-            stamp = stamp.max(times.newest).max(gone_before).next();
-            lives.push(Life {
+            stamp = stamp.max(times.newest).max(deleted_before).next();
+            updates.push(KeyUpdate {
                 hash,
                 slot: 0,
                 times,
-                gone_before,
-                is_there: entry.is_some(),
+                deleted_before,
+                exists: entry.is_some(),
                 is_changed: false,
-                begins: false,
+                creates_counter: false,
                 changes: 0,
                 amount: 0,
             });
@@ -434,97 +450,97 @@ impl Replica {
     }
 
     /// Enters in the books what a command with this stamp has done.
-    fn settle(&mut self, db: u8, stamp: Stamp) {
-        let (mut noted, mut lives) = (
-            std::mem::take(&mut self.noted),
-            std::mem::take(&mut self.lives),
+    fn finish_write(&mut self, db: u8, stamp: Stamp) {
+        let (mut events, mut updates) = (
+            std::mem::take(&mut self.events),
+            std::mem::take(&mut self.updates),
         );
         let mut at = 0;
-        for one in noted.drain(..) {
+        for one in events.drain(..) {
             if one.event == Event::Flushed {
-                self.flushed(db, stamp);
+                self.on_flush(db, stamp);
                 continue;
             }
             // Events come in the order of the keys, mostly.
-            let places = (at..lives.len()).chain(0..at);
-            if let Some(place) = { places }.find(|place| lives[*place].hash == one.hash) {
-                at = place;
-                lives[place].follow(&one, stamp);
+            let indexes = (at..updates.len()).chain(0..at);
+            if let Some(index) = { indexes }.find(|index| updates[*index].hash == one.hash) {
+                at = index;
+                updates[index].apply(&one, stamp);
             }
         }
-        for life in lives.drain(..).filter(|life| life.is_changed) {
-            self.keep(db, &life, stamp);
+        for update in updates.drain(..).filter(|update| update.is_changed) {
+            self.store_update(db, &update, stamp);
         }
-        (self.noted, self.lives) = (noted, lives);
+        (self.events, self.updates) = (events, updates);
     }
 
-    fn keep(&mut self, db: u8, life: &Life, stamp: Stamp) {
+    fn store_update(&mut self, db: u8, update: &KeyUpdate, stamp: Stamp) {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.newest = metadata.newest.max(stamp);
         if self.has_peers {
-            metadata.changed.insert(life.hash);
+            metadata.changed.insert(update.hash);
         }
-        if !life.is_there {
-            metadata.beside.remove(&life.hash);
-            self.bury(db, life.hash, life.slot, life.times);
+        if !update.exists {
+            metadata.key_meta.remove(&update.hash);
+            self.add_tombstone(db, update.hash, update.slot, update.times);
             return;
         }
-        if !metadata.gone.is_empty() {
-            metadata.gone.remove(&life.hash.place());
+        if !metadata.tombstones.is_empty() {
+            metadata.tombstones.remove(&update.hash.sort_key());
         }
-        if life.times.written == stamp {
-            if !metadata.beside.is_empty() {
-                metadata.beside.remove(&life.hash);
+        if update.times.written == stamp {
+            if !metadata.key_meta.is_empty() {
+                metadata.key_meta.remove(&update.hash);
             }
             return;
         }
-        let mut beside = match life.begins {
-            true => Beside::default(),
-            false => metadata.beside.remove(&life.hash).unwrap_or_default(),
+        let mut meta = match update.creates_counter {
+            true => KeyMeta::default(),
+            false => metadata.key_meta.remove(&update.hash).unwrap_or_default(),
         };
-        (beside.written, beside.touched) = (life.times.written, life.times.touched);
-        if life.changes > 0 {
+        (meta.written, meta.touched) = (update.times.written, update.times.expiry_changed);
+        if update.changes > 0 {
             let table = self.keyspace.db(db.into()).table();
-            let entry = table.find(life.hash, |_| true);
+            let entry = table.find(update.hash, |_| true);
             let sum = entry.and_then(|entry| entry.string()?.as_int());
-            let counter = beside.counter.get_or_insert_with(|| {
-                let base = sum.unwrap_or(0).wrapping_sub(life.amount);
+            let counter = meta.counter.get_or_insert_with(|| {
+                let base = sum.unwrap_or(0).wrapping_sub(update.amount);
                 Box::new(Counter {
-                    base: (!life.begins).then_some(base),
+                    base: (!update.creates_counter).then_some(base),
                     ..Counter::default()
                 })
             });
-            counter.add(life, stamp, &mut self.rng);
+            counter.add(update, stamp, &mut self.rng);
         }
-        metadata.beside.insert(life.hash, beside);
+        metadata.key_meta.insert(update.hash, meta);
     }
 
     /// Remembers that a key is gone, for as long as another node may not have heard of it.
-    pub(super) fn bury(&mut self, db: u8, hash: Hash64, slot: u16, times: Times) {
+    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, times: Times) {
         if !self.has_peers {
             return;
         }
-        let gone = Gone {
+        let tombstone = Tombstone {
             written: times.written,
-            touched: times.touched,
+            touched: times.expiry_changed,
             expires_at_ms: times.expires_at_ms,
             slot,
-            since_s: (clock::steady_ms() / 1000) as u32,
+            since_s: (clock::monotonic_ms() / 1000) as u32,
         };
         let metadata = &mut self.metadata_by_db[usize::from(db)];
-        metadata.gone.insert(hash.place(), gone);
+        metadata.tombstones.insert(hash.sort_key(), tombstone);
     }
 
     /// All keys of a database are gone.
-    fn flushed(&mut self, db: u8, floor: Stamp) {
+    fn on_flush(&mut self, db: u8, floor: Stamp) {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let floor = floor.max(metadata.floor);
-        let mut gone = std::mem::take(&mut metadata.gone);
-        gone.retain(|_, gone| gone.newest() > floor);
+        let mut tombstones = std::mem::take(&mut metadata.tombstones);
+        tombstones.retain(|_, tombstones| tombstones.newest() > floor);
         *metadata = Metadata {
             floor,
             newest: floor,
-            gone,
+            tombstones,
             ..Metadata::default()
         };
     }
@@ -532,23 +548,23 @@ impl Replica {
 
 impl Counter {
     /// Adds what a command of this replica did.
-    fn add(&mut self, life: &Life, stamp: Stamp, rng: &mut Rng) {
-        if self.own == 0 {
-            self.own = rng.number().max(1);
+    fn add(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
+        if self.local_id == 0 {
+            self.local_id = rng.number().max(1);
         }
-        let own = self.own;
-        match self.parts.binary_search_by_key(&own, |part| part.id) {
+        let local_id = self.local_id;
+        match self.parts.binary_search_by_key(&local_id, |part| part.id) {
             Ok(at) => {
                 let part = &mut self.parts[at];
-                part.changes += life.changes;
-                part.amount = part.amount.wrapping_add(life.amount);
+                part.changes += update.changes;
+                part.amount = part.amount.wrapping_add(update.amount);
             }
             Err(at) => {
                 let part = Part {
-                    id: own,
-                    began: stamp,
-                    changes: life.changes,
-                    amount: life.amount,
+                    id: local_id,
+                    started: stamp,
+                    changes: update.changes,
+                    amount: update.amount,
                 };
                 self.parts.insert(at, part);
             }

@@ -2,16 +2,16 @@
 //!
 //! A command on the keys of several cores is scattered, and the client gets one reply.
 
-use crate::client::{Client, Commands, Flow, NOBODY, Request, write_command};
+use crate::client::{Client, Commands, Flow, INTERNAL_CLIENT, Request, write_command};
 use crate::command::{
-    Combine, Route, Spec, by_id, by_name, cursor_shard, mutation, user_or_nobody,
+    Combine, Route, Spec, by_id, by_name, cursor_shard, mutation, user_or_deny_all,
 };
 use crate::resp::{Args, Error, Protocol, Reply, Span, parse_int};
 use crate::shard::Caller;
 use crate::slot::{shard_of, slot_of};
 
 use super::databases::Runner;
-use super::host::{Answer, Host, Join, Question};
+use super::host::{Host, Join, ReplicaRequest, ReplicaResponse};
 use super::replica;
 use super::stamp::Stamp;
 
@@ -53,13 +53,13 @@ impl<H: Host> Runner<'_, H> {
         let Request { spec, args, .. } = request;
         match self.target(spec, args) {
             Target::Core(core) if core == self.state.core => self.run_here(client, request),
-            Target::Core(_) if !client.reads.has_room() => return Ok(Flow::Wait),
+            Target::Core(_) if !client.reads.has_capacity() => return Ok(Flow::Wait),
             Target::Core(core) => self.forward(client, request, core),
             Target::CrossSlot => return Err(CROSS_SLOT),
             _ if client.has_remote() => return Ok(Flow::Wait),
             several => {
                 // Only this core's part is timed.
-                let timing = self.host.begin(spec, args);
+                let timing = self.host.start_nested(spec, args);
                 let scattered = match several {
                     Target::Some(cores) => self.scatter_by_key(client, request, cores),
                     _ => self.scatter_to_all(client, request),
@@ -125,27 +125,29 @@ impl<H: Host> Runner<'_, H> {
             args,
             now_ms: self.state.now_ms(self.now_ms),
             resp3: client.session.protocol == Protocol::Resp3,
-            user: login.user().filter(|_| !login.is_free()).cloned(),
+            user: login.user().filter(|_| !login.is_unrestricted()).cloned(),
             is_memory_full: self.state.is_out_of_memory(),
         };
         let Some(replica) = &mut self.state.replica else {
             return;
         };
-        let (timing, mut error) = (self.host.begin(spec, args), None);
-        self.host.act_for(&caller);
+        let (timing, mut error) = (self.host.start_nested(spec, args), None);
+        self.host.set_caller(&caller);
         replica.run(command, self.catalog, &mut self.host, |_, reply| {
-            if let Reply::Error(said) = reply {
-                error = Some(said.0.clone());
+            if let Reply::Error(message) = reply {
+                error = Some(message.0.clone());
             }
             client.reply(reply);
         });
-        let us = self.host.ran(spec, args, &caller, timing, error.as_deref());
+        let us = self
+            .host
+            .record_command(spec, args, &caller, timing, error.as_deref());
         self.host.log_slow(request, us, &client.session);
     }
 
     /// Queues a command for another core.
     fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
-        client.reads.begin();
+        client.reads.start();
         let seq = client.await_remote();
         let caller = client.caller(self.state.core, request.id, seq);
         let out = &mut self.state.outbox[core];
@@ -178,24 +180,26 @@ impl<H: Host> Runner<'_, H> {
                 let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
                 let (command, rest) = commands.split_at(length);
                 commands = rest;
-                let said = self.run_encoded(command, caller, true);
-                reply(&mut self.host, caller, &said);
+                let result = self.run_encoded(command, caller, true);
+                reply(&mut self.host, caller, &result);
             }
         }
     }
 
     /// Answers a question that a core has scattered.
-    pub fn answer(&mut self, question: &Question) -> Answer {
-        match question {
-            Question::Part(command, caller) => {
-                Answer::Part(self.state.core, self.run_encoded(command, caller, false))
+    pub fn serve(&mut self, request: &ReplicaRequest) -> ReplicaResponse {
+        match request {
+            ReplicaRequest::Part(command, caller) => {
+                ReplicaResponse::Part(self.state.core, self.run_encoded(command, caller, false))
             }
-            Question::Peer(asked) => Answer::Peer(self.answer_peer(asked)),
+            ReplicaRequest::Peer(sync_request) => {
+                ReplicaResponse::Peer(self.serve_sync_request(sync_request))
+            }
         }
     }
 
-    /// Runs a mutation on this core's replica. `is_whole`: no other core has a part of the command.
-    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_whole: bool) -> Reply<'static> {
+    /// Runs a mutation on this core's replica. `is_unsplit`: no other core has a part of the command.
+    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_unsplit: bool) -> Reply<'static> {
         let mut spans = Vec::new();
         let found = mutation::head(command).and_then(|head| {
             let args = mutation::args(command, head, &mut spans)?;
@@ -214,24 +218,26 @@ impl<H: Host> Runner<'_, H> {
             args,
             now_ms,
             resp3: caller.protocol == Protocol::Resp3,
-            user: mutation::user(command, head).map(|name| user_or_nobody(self.catalog, name)),
+            user: mutation::user(command, head).map(|name| user_or_deny_all(self.catalog, name)),
             is_memory_full,
         };
-        let (timing, mut said) = (self.host.begin(spec, args), Reply::Null);
-        self.host.act_for(caller);
-        let answer = |_: &mut H, reply: &Reply<'_>| said = reply.clone().into_owned();
+        let (timing, mut result) = (self.host.start_nested(spec, args), Reply::Null);
+        self.host.set_caller(caller);
+        let on_reply = |_: &mut H, reply: &Reply<'_>| result = reply.clone().into_owned();
         match floor {
-            Some(floor) => replica.empty(request, floor, self.catalog, &mut self.host, answer),
-            None => replica.run(request, self.catalog, &mut self.host, answer),
+            Some(floor) => {
+                replica.run_flush(request, floor, self.catalog, &mut self.host, on_reply)
+            }
+            None => replica.run(request, self.catalog, &mut self.host, on_reply),
         }
-        let error = match &said {
+        let error = match &result {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        let us = self.host.ran(spec, args, caller, timing, error);
+        let us = self.host.record_command(spec, args, caller, timing, error);
         self.host
-            .log_slow_of(spec, args, us.filter(|_| is_whole), caller);
-        said
+            .log_slow_remote(spec, args, us.filter(|_| is_unsplit), caller);
+        result
     }
 
     /// Has every shard run a command without keys.
@@ -248,8 +254,8 @@ impl<H: Host> Runner<'_, H> {
             }
             command = self.flush_command(spec, client.session.db);
         } else {
-            let place = (spec.id, mutation::MANY, client.session.db);
-            write_command(client, self.catalog, &mut command, place, args);
+            let header = (spec.id, mutation::MANY, client.session.db);
+            write_command(client, self.catalog, &mut command, header, args);
         }
         let layout = self.state.layout;
         let parts = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
@@ -269,9 +275,9 @@ impl<H: Host> Runner<'_, H> {
         if !(args.len() - 1).is_multiple_of(step) {
             return Err(Error::arity(spec.name));
         }
-        let mut asked = cores.clone();
-        asked.sort_unstable();
-        asked.dedup();
+        let mut targets = cores.clone();
+        targets.sort_unstable();
+        targets.dedup();
         let part = |core: &usize| {
             let keys = cores.iter().enumerate().filter(|(_, one)| *one == core);
             let words = keys.flat_map(|(at, _)| args.iter_from(1 + at * step).take(step));
@@ -281,7 +287,7 @@ impl<H: Host> Runner<'_, H> {
             mutation::write_slices(&mut command, spec.id, mutation::MANY, db, &words);
             (*core, command)
         };
-        let parts = asked.iter().map(part).collect();
+        let parts = targets.iter().map(part).collect();
         let join = match spec.name {
             "mget" => Join::ByKey(cores),
             "mset" => Join::Combined(Combine::First),
@@ -295,16 +301,16 @@ impl<H: Host> Runner<'_, H> {
     fn scatter(&mut self, client: &mut Client, id: u64, join: Join, parts: Vec<(usize, Vec<u8>)>) {
         let seq = client.await_remote();
         let caller = client.caller(self.state.core, id, seq);
-        let (mut own, mut questions) = (None, Vec::new());
+        let (mut local, mut requests) = (None, Vec::new());
         for (core, command) in parts {
-            let question = Question::Part(command, caller);
+            let request = ReplicaRequest::Part(command, caller);
             match core == self.state.core {
-                true => own = Some(question),
-                false => questions.push((core, question)),
+                true => local = Some(request),
+                false => requests.push((core, request)),
             }
         }
-        let own = own.map(|question| self.answer(&question));
-        self.host.scatter((id, seq), join, own, questions);
+        let local = local.map(|request| self.serve(&request));
+        self.host.scatter((id, seq), join, local, requests);
     }
 
     /// `FLUSHDB` for every shard, with the stamp up to which it goes: one for all.
@@ -325,7 +331,7 @@ impl<H: Host> Runner<'_, H> {
             return;
         };
         let caller = Caller {
-            client: NOBODY,
+            client: INTERNAL_CLIENT,
             seq: 0,
             core: Caller::core(self.state.core, false),
             read: false,
@@ -334,12 +340,11 @@ impl<H: Host> Runner<'_, H> {
         };
         let layout = self.state.layout;
         for db in (0..16).filter(|db| self.state.has(*db)) {
-            let question = Question::Part(self.flush_command(flushdb, db), caller);
-            let questions =
-                (0..layout.shards).map(|shard| (layout.core_of(shard), question.clone()));
+            let request = ReplicaRequest::Part(self.flush_command(flushdb, db), caller);
+            let requests = (0..layout.shards).map(|shard| (layout.core_of(shard), request.clone()));
             let join = Join::Combined(Combine::First);
             self.host
-                .scatter((NOBODY, 0), join, None, questions.collect());
+                .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Stamps: when something was written, in an order that all nodes share.
 
 /// 2020-01-01, Unix ms: earlier clocks count as this.
-const BEGIN_MS: u64 = 1_577_836_800_000;
+const EPOCH_MS: u64 = 1_577_836_800_000;
 
 /// Later clocks count as this: some 270 years on.
 const MS_MAX: u64 = (1 << 43) - 1;
@@ -19,7 +19,7 @@ impl Stamp {
     /// The first one of a moment, Unix ms.
     #[inline]
     pub fn at(ms: u64) -> Stamp {
-        let ms = ms.saturating_sub(BEGIN_MS).min(MS_MAX);
+        let ms = ms.saturating_sub(EPOCH_MS).min(MS_MAX);
         Stamp((ms >> 4) << 24 | (ms & 15) << 8)
     }
 
@@ -29,7 +29,7 @@ impl Stamp {
     }
 
     /// One that is a second later, about.
-    pub fn a_second_on(self) -> Stamp {
+    pub fn plus_one_second(self) -> Stamp {
         Stamp(self.0 + ((1000 / 16) << 24))
     }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_are_in_the_order_of_time() {
+    fn stamps_increase_with_time() {
         let now_ms = 1_800_000_000_000;
         let mut last = Stamp::default();
         for ms in (0..100).chain(now_ms..now_ms + 100).chain([u64::MAX]) {

@@ -16,7 +16,7 @@ pub struct Times {
     /// It was set or deleted last: what began before that is gone.
     pub written: Stamp,
     /// Its expiry was changed last; not before `written`.
-    pub touched: Stamp,
+    pub expiry_changed: Stamp,
     /// It was changed last.
     pub newest: Stamp,
     /// Unix ms; 0: never.
@@ -26,7 +26,7 @@ pub struct Times {
 impl Times {
     /// Of a key that is gone, when it went: it was deleted, or its time had come.
     pub fn end(&self, now_ms: u64) -> Stamp {
-        let end = self.written.max(self.touched);
+        let end = self.written.max(self.expiry_changed);
         match self.expires_at_ms <= now_ms {
             true => end.max(Stamp::at(self.expires_at_ms)),
             false => end,
@@ -39,7 +39,7 @@ impl Times {
 pub struct Part {
     /// Drawn by that node, never used again.
     pub id: u64,
-    pub began: Stamp,
+    pub started: Stamp,
     pub changes: u64,
     pub amount: i64,
 }
@@ -56,12 +56,12 @@ pub struct State {
 
 impl State {
     /// What began before this is gone.
-    pub fn gone_before(begin: Stamp) -> State {
+    pub fn deleted_before(stamp: Stamp) -> State {
         State {
             times: Times {
-                written: begin,
-                touched: begin,
-                newest: begin,
+                written: stamp,
+                expiry_changed: stamp,
+                newest: stamp,
                 expires_at_ms: 0,
             },
             ..State::default()
@@ -69,22 +69,22 @@ impl State {
     }
 
     /// Whether there is something, expired or not.
-    pub fn is_any(&self) -> bool {
+    pub fn has_data(&self) -> bool {
         self.value.is_some() || !self.parts.is_empty()
     }
 
     /// Whether there is something that has not expired.
-    pub fn is_there(&self, now_ms: u64) -> bool {
+    pub fn is_live(&self, now_ms: u64) -> bool {
         let expires_at_ms = self.times.expires_at_ms;
-        self.is_any() && (expires_at_ms == 0 || expires_at_ms > now_ms)
+        self.has_data() && (expires_at_ms == 0 || expires_at_ms > now_ms)
     }
 
     /// When each of what it consists of began.
-    pub fn begun(&self) -> impl Iterator<Item = Stamp> {
+    pub fn starts(&self) -> impl Iterator<Item = Stamp> {
         let value = self.value.is_some().then_some(self.times.written);
         value
             .into_iter()
-            .chain(self.parts.iter().map(|part| part.began))
+            .chain(self.parts.iter().map(|part| part.started))
     }
 
     /// What clients see. What goes beyond 64 bits stays at their end, on every node alike.
@@ -108,17 +108,18 @@ impl State {
     /// Learns what another node knows.
     pub fn merge(&mut self, other: &State) {
         // Two values have one stamp where two nodes wrote within one ms: one of the two, on every node.
-        let (own, theirs) = (self.times.written, other.times.written);
-        let order = (theirs, &other.value).cmp(&(own, &self.value));
-        let (written, times, others) = (own.max(theirs), &mut self.times, &other.times);
-        let expiry = match others.touched.cmp(&times.touched) {
+        let (ours, theirs) = (self.times.written, other.times.written);
+        let order = (theirs, &other.value).cmp(&(ours, &self.value));
+        let (written, times, others) = (ours.max(theirs), &mut self.times, &other.times);
+        let expiry = match others.expiry_changed.cmp(&times.expiry_changed) {
             // The one that came with the value.
-            Ordering::Equal if times.touched == written && order.is_ne() => order,
+            Ordering::Equal if times.expiry_changed == written && order.is_ne() => order,
             Ordering::Equal => others.expires_at_ms.cmp(&times.expires_at_ms),
             order => order,
         };
         if expiry.is_gt() {
-            (times.touched, times.expires_at_ms) = (others.touched, others.expires_at_ms);
+            (times.expiry_changed, times.expires_at_ms) =
+                (others.expiry_changed, others.expires_at_ms);
         }
         times.newest = times.newest.max(others.newest);
         if order.is_gt() {
@@ -131,18 +132,18 @@ impl State {
                 Err(at) => self.parts.insert(at, *part),
             }
         }
-        self.parts.retain(|part| part.began >= written);
+        self.parts.retain(|part| part.started >= written);
     }
 
-    /// As [`State::merge`], on a node that has forgotten deletes up to `forgotten`, and has known all that was there
+    /// As [`State::merge`], on a node that has forgotten deletes up to `purged_up_to`, and has known all that was there
     /// then. What is so old and not known here was deleted, unless something older is still there.
-    pub fn merge_late(&mut self, other: &State, forgotten: Stamp) {
-        let first = self.begun().min().unwrap_or(Stamp::END);
+    pub fn merge_after_purge(&mut self, other: &State, purged_up_to: Stamp) {
+        let first = self.starts().min().unwrap_or(Stamp::END);
         let deleted = other
-            .begun()
-            .filter(|one| *one <= forgotten && *one < first);
+            .starts()
+            .filter(|one| *one <= purged_up_to && *one < first);
         if let Some(last) = deleted.max() {
-            self.merge(&State::gone_before(last.next()));
+            self.merge(&State::deleted_before(last.next()));
         }
         self.merge(other);
     }
@@ -153,28 +154,28 @@ mod tests {
     use super::*;
 
     /// A state as histories make them: what two have in common, they have from one place.
-    fn state(draw: &mut impl FnMut(u64) -> u64) -> State {
-        let written = Stamp(draw(4));
-        let touched = Stamp(written.0 + draw(3));
+    fn state(random: &mut impl FnMut(u64) -> u64) -> State {
+        let written = Stamp(random(4));
+        let expiry_changed = Stamp(written.0 + random(3));
         // Of one id, it began once.
         let part = |id: u64, changes: u64| Part {
             id,
-            began: Stamp(id),
+            started: Stamp(id),
             changes,
             amount: changes as i64 * (id as i64 - 2),
         };
-        let parts = (1..5).map(|id| part(id, draw(4)));
-        let parts = parts.filter(|part| part.changes > 0 && part.began >= written);
+        let parts = (1..5).map(|id| part(id, random(4)));
+        let parts = parts.filter(|part| part.changes > 0 && part.started >= written);
         let parts: Vec<Part> = parts.collect();
         State {
             times: Times {
                 written,
-                touched,
-                newest: Stamp(touched.0 + draw(2)),
-                expires_at_ms: draw(3) * 100,
+                expiry_changed,
+                newest: Stamp(expiry_changed.0 + random(2)),
+                expires_at_ms: random(3) * 100,
             },
             parts,
-            value: [None, Some(&b"7"[..]), Some(b"x")][draw(3) as usize].map(Vec::from),
+            value: [None, Some(&b"7"[..]), Some(b"x")][random(3) as usize].map(Vec::from),
         }
     }
 
@@ -186,20 +187,22 @@ mod tests {
     }
 
     #[test]
-    fn any_order_gives_one_result() {
-        let mut dice = 1u64;
-        let mut draw = |bound: u64| {
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (dice >> 33) % bound
+    fn merge_is_commutative_associative_and_idempotent() {
+        let mut rng_state = 1u64;
+        let mut random = |bound: u64| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 33) % bound
         };
         for _ in 0..20_000 {
-            let mut states: Vec<State> = (0..2 + draw(4)).map(|_| state(&mut draw)).collect();
+            let mut states: Vec<State> = (0..2 + random(4)).map(|_| state(&mut random)).collect();
             let expected = merged(&states);
             // In groups, as nodes hear of each other.
-            let (left, right) = states.split_at(1 + draw(states.len() as u64 - 1) as usize);
+            let (left, right) = states.split_at(1 + random(states.len() as u64 - 1) as usize);
             assert_eq!(merged([&merged(right), &merged(left)]), expected);
             for at in (1..states.len()).rev() {
-                states.swap(at, draw(at as u64 + 1) as usize);
+                states.swap(at, random(at as u64 + 1) as usize);
             }
             // Again and again changes nothing.
             let twice = merged(states.iter().chain(&states).chain([&expected]));
@@ -209,10 +212,10 @@ mod tests {
         }
     }
 
-    fn counter(began: u64, id: u64, amount: i64) -> State {
+    fn counter(started: u64, id: u64, amount: i64) -> State {
         let part = Part {
             id,
-            began: Stamp(began),
+            started: Stamp(started),
             changes: 1,
             amount,
         };
@@ -223,16 +226,16 @@ mod tests {
     }
 
     #[test]
-    fn counters_add_up_and_a_delete_begins_anew() {
+    fn counter_parts_sum_and_a_delete_resets_them() {
         let mut one = counter(5, 1, 3);
         one.merge(&counter(7, 2, 4));
         assert_eq!(one.text(), Some(b"7".to_vec()));
         one.merge(&counter(7, 2, 4));
         assert_eq!(one.text(), Some(b"7".to_vec()));
-        one.merge(&State::gone_before(Stamp(6)));
+        one.merge(&State::deleted_before(Stamp(6)));
         assert_eq!(one.text(), Some(b"4".to_vec()));
-        one.merge(&State::gone_before(Stamp(8)));
-        assert!(!one.is_there(0));
+        one.merge(&State::deleted_before(Stamp(8)));
+        assert!(!one.is_live(0));
         // What was added to what is gone changes nothing.
         one.merge(&counter(7, 3, 9));
         assert_eq!(one.text(), None);
@@ -242,11 +245,11 @@ mod tests {
     }
 
     #[test]
-    fn of_two_sets_in_one_moment_one_counts_with_its_expiry() {
+    fn tied_sets_resolve_to_one_value_with_its_expiry() {
         let set = |value: &str, expires_at_ms: u64| State {
             times: Times {
                 expires_at_ms,
-                ..State::gone_before(Stamp(5)).times
+                ..State::deleted_before(Stamp(5)).times
             },
             value: Some(value.into()),
             parts: Vec::new(),
@@ -261,9 +264,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_and_is_forgotten_does_not_come_back() {
+    fn deleted_data_stays_deleted_after_its_tombstone_is_purged() {
         // (what is here, what comes, deletes forgotten up to, what is there then)
-        for (own, theirs, forgotten, sum) in [
+        for (ours, theirs, purged_up_to, sum) in [
             (None, 5, 9, None),
             (None, 5, 4, Some("1000")),
             (Some(20), 5, 9, Some("1")),
@@ -271,17 +274,17 @@ mod tests {
             // Nobody deletes the later one alone.
             (Some(3), 5, 9, Some("1001")),
         ] {
-            let mut one = own.map_or_else(State::default, |began| counter(began, 1, 1));
-            one.merge_late(&counter(theirs, 2, 1000), Stamp(forgotten));
+            let mut one = ours.map_or_else(State::default, |started| counter(started, 1, 1));
+            one.merge_after_purge(&counter(theirs, 2, 1000), Stamp(purged_up_to));
             assert_eq!(
                 one.text(),
                 sum.map(Vec::from),
-                "{own:?} {theirs} {forgotten}"
+                "{ours:?} {theirs} {purged_up_to}"
             );
             // Whoever still had it learns that.
-            let mut away = counter(theirs, 2, 1000);
-            away.merge(&one);
-            assert_eq!(away.text(), one.text());
+            let mut stale = counter(theirs, 2, 1000);
+            stale.merge(&one);
+            assert_eq!(stale.text(), one.text());
         }
     }
 }

@@ -21,22 +21,24 @@ struct Node {
     clock_off_ms: i64,
 }
 
-struct Room {
+struct TestCluster {
     nodes: Vec<Node>,
     now_ms: u64,
     catalog: Catalog,
 }
 
-impl Room {
-    fn new(shards: &[usize]) -> Room {
+impl TestCluster {
+    fn new(shards: &[usize]) -> TestCluster {
         let mut catalog = Catalog::default();
         let setting = ("eventual-databases".to_string(), "0".to_string());
-        catalog.make(Change::of_settings(&[setting])).unwrap();
+        catalog
+            .apply_change(Change::of_settings(&[setting]))
+            .unwrap();
         let node = |shards: &usize| {
             let replica = |shard| {
                 let mut replica = Replica::new((shard, *shards), 7);
-                replica.declare(1);
-                replica.follow(true, Stamp::default(), Stamp::default());
+                replica.set_databases(1);
+                replica.set_sync_status(true, Stamp::default(), Stamp::default());
                 replica
             };
             Node {
@@ -44,7 +46,7 @@ impl Room {
                 clock_off_ms: 0,
             }
         };
-        Room {
+        TestCluster {
             nodes: shards.iter().map(node).collect(),
             now_ms: NOW_MS,
             catalog,
@@ -56,11 +58,16 @@ impl Room {
             .saturating_add_signed(self.nodes[node].clock_off_ms)
     }
 
-    fn ask(&mut self, node: usize, line: &str) -> String {
-        self.ask_heard(node, line, &mut ())
+    fn run(&mut self, node: usize, line: &str) -> String {
+        self.run_with_listener(node, line, &mut ())
     }
 
-    fn ask_heard(&mut self, node: usize, line: &str, listener: &mut impl Listener) -> String {
+    fn run_with_listener(
+        &mut self,
+        node: usize,
+        line: &str,
+        listener: &mut impl Listener,
+    ) -> String {
         let words = OwnedArgs::new(line.split(' '));
         let args = words.args();
         let now_ms = self.clock_of(node);
@@ -84,7 +91,7 @@ impl Room {
     }
 
     fn get(&mut self, node: usize, key: &str) -> Option<String> {
-        let reply = self.ask(node, &format!("get {key}"));
+        let reply = self.run(node, &format!("get {key}"));
         let text = reply
             .split("\r\n")
             .nth(1)
@@ -92,10 +99,12 @@ impl Room {
         text.map(String::from)
     }
 
-    fn give(&mut self, to: usize, records: &[u8]) {
+    fn deliver(&mut self, to: usize, records: &[u8]) {
         let now_ms = self.clock_of(to);
         for replica in &mut self.nodes[to].replicas {
-            replica.take(records, now_ms, Events::NONE).unwrap();
+            replica
+                .merge_records(records, now_ms, Events::NONE)
+                .unwrap();
         }
     }
 
@@ -104,12 +113,12 @@ impl Room {
         for from in 0..self.nodes.len() {
             let mut records = Vec::new();
             for replica in &mut self.nodes[from].replicas {
-                replica.tell_floors(&mut records);
-                while replica.tell_changed(usize::MAX, &mut records) {}
+                replica.encode_floors(&mut records);
+                while replica.encode_changes(usize::MAX, &mut records) {}
             }
             for to in (0..self.nodes.len()).filter(|to| *to != from) {
                 if !is_lost() {
-                    self.give(to, &records);
+                    self.deliver(to, &records);
                 }
             }
         }
@@ -119,49 +128,51 @@ impl Room {
         let now_ms = self.clock_of(node);
         let mut list = Vec::new();
         for replica in &mut self.nodes[node].replicas {
-            replica.list(OrderSlice::WHOLE, since, now_ms, &mut list);
+            replica.list(OrderSlice::ALL, since, now_ms, &mut list);
         }
-        items(&list).map(|item| (item.place, item)).collect()
+        items(&list).map(|item| (item.position, item)).collect()
     }
 
-    fn fetch(&self, node: usize, places: impl Iterator<Item = u64>) -> Vec<u8> {
-        let (mut asked, mut records) = (Vec::new(), Vec::new());
-        for place in places {
-            asked.push(0);
-            asked.extend_from_slice(&place.to_le_bytes());
+    fn fetch(&self, node: usize, positions: impl Iterator<Item = u64>) -> Vec<u8> {
+        let (mut request, mut records) = (Vec::new(), Vec::new());
+        for position in positions {
+            request.push(0);
+            request.extend_from_slice(&position.to_le_bytes());
         }
         for replica in &self.nodes[node].replicas {
-            replica.fetch(&asked, &mut records);
+            replica.fetch(&request, &mut records);
         }
         records
     }
 
-    fn forgotten(&self, node: usize) -> Stamp {
+    fn purged_up_to(&self, node: usize) -> Stamp {
         let replicas = self.nodes[node].replicas.iter();
-        replicas.map(|one| one.forgotten).max().unwrap()
+        replicas.map(|one| one.purged_up_to).max().unwrap()
     }
 
     /// Two nodes compare all they have. Answers whether something differed.
     fn compare(&mut self, one: usize, other: usize) -> bool {
-        let since = self.forgotten(one).max(self.forgotten(other));
-        let (own, theirs) = (self.items_of(one, since), self.items_of(other, since));
+        let since = self.purged_up_to(one).max(self.purged_up_to(other));
+        let (ours, theirs) = (self.items_of(one, since), self.items_of(other, since));
         let lacks = |mine: &BTreeMap<u64, Item>, item: &Item| {
-            let known = mine.get(&item.place);
-            known.is_none_or(|known| known.mark != item.mark && item.may_tell(known))
+            let known = mine.get(&item.position);
+            known.is_none_or(|known| {
+                known.fingerprint != item.fingerprint && item.should_send(known)
+            })
         };
-        let given: Vec<u64> = { own.values() }
+        let to_send: Vec<u64> = { ours.values() }
             .filter(|item| lacks(&theirs, item))
-            .map(|item| item.place)
+            .map(|item| item.position)
             .collect();
-        let brought: Vec<u64> = { theirs.values() }
-            .filter(|item| lacks(&own, item))
-            .map(|item| item.place)
+        let to_fetch: Vec<u64> = { theirs.values() }
+            .filter(|item| lacks(&ours, item))
+            .map(|item| item.position)
             .collect();
-        let differs = !given.is_empty() || !brought.is_empty();
-        let records = self.fetch(one, given.into_iter());
-        self.give(other, &records);
-        let records = self.fetch(other, brought.into_iter());
-        self.give(one, &records);
+        let differs = !to_send.is_empty() || !to_fetch.is_empty();
+        let records = self.fetch(one, to_send.into_iter());
+        self.deliver(other, &records);
+        let records = self.fetch(other, to_fetch.into_iter());
+        self.deliver(one, &records);
         differs
     }
 
@@ -204,289 +215,305 @@ impl Room {
                 user: None,
                 is_memory_full: false,
             };
-            replica.empty(request, floor, &self.catalog, &mut (), |(), _| {});
+            replica.run_flush(request, floor, &self.catalog, &mut (), |(), _| {});
         }
     }
 
     /// A node forgets all deletes.
-    fn forget(&mut self, node: usize) {
+    fn purge_tombstones(&mut self, node: usize) {
         let later_ms = self.now_ms + 2 * HOUR_MS as u64;
         for replica in &mut self.nodes[node].replicas {
             for _ in 0..20 {
-                replica.forget(clock::steady_ms() + 10_000, later_ms);
+                replica.purge_tombstones(clock::monotonic_ms() + 10_000, later_ms);
             }
-            assert_eq!(replica.held().gone, 0);
+            assert_eq!(replica.stats().tombstones, 0);
         }
         // All hear of it, and stamp what they write behind it.
-        let ground = self.forgotten(node);
+        let purge_horizon = self.purged_up_to(node);
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
-            replica.follow(true, Stamp::default(), ground);
+            replica.set_sync_status(true, Stamp::default(), purge_horizon);
         }
     }
 
     /// What a node knows of a key: when it was written last.
     fn written(&mut self, node: usize, key: &str) -> Stamp {
-        let place = self.nodes[0].replicas[0]
+        let position = self.nodes[0].replicas[0]
             .hasher
             .hash(key.as_bytes())
-            .place();
+            .sort_key();
         let items = self.items_of(node, Stamp::default());
         items
-            .get(&place)
+            .get(&position)
             .map_or_else(Stamp::default, |item| item.written)
     }
 }
 
 #[test]
-fn a_key_can_always_be_overwritten_and_deleted_stays_deleted() {
-    let mut room = Room::new(&[1, 2, 1]);
-    room.nodes[0].clock_off_ms = HOUR_MS;
-    room.nodes[1].clock_off_ms = -HOUR_MS;
-    room.ask(0, "set key ahead");
-    room.heal();
-    room.ask(1, "set key behind");
-    room.heal();
-    assert!((0..3).all(|node| room.get(node, "key") == Some("behind".into())));
-    for (key, is_forgotten) in [("known", false), ("forgotten", true)] {
-        room.ask(2, &format!("set {key} there"));
-        room.heal();
+fn overwrites_and_deletes_win_despite_clock_skew() {
+    let mut cluster = TestCluster::new(&[1, 2, 1]);
+    cluster.nodes[0].clock_off_ms = HOUR_MS;
+    cluster.nodes[1].clock_off_ms = -HOUR_MS;
+    cluster.run(0, "set key ahead");
+    cluster.heal();
+    cluster.run(1, "set key behind");
+    cluster.heal();
+    assert!((0..3).all(|node| cluster.get(node, "key") == Some("behind".into())));
+    for (key, is_purged) in [("known", false), ("forgotten", true)] {
+        cluster.run(2, &format!("set {key} there"));
+        cluster.heal();
         // One is away and keeps the key while the others delete it.
-        room.ask(1, &format!("del {key}"));
-        room.compare(0, 1);
-        assert_eq!(room.get(2, key), Some("there".into()));
-        if is_forgotten {
-            room.forget(0);
-            room.forget(1);
+        cluster.run(1, &format!("del {key}"));
+        cluster.compare(0, 1);
+        assert_eq!(cluster.get(2, key), Some("there".into()));
+        if is_purged {
+            cluster.purge_tombstones(0);
+            cluster.purge_tombstones(1);
         }
-        room.ask(2, &format!("set new:{key} here"));
-        room.heal();
+        cluster.run(2, &format!("set new:{key} here"));
+        cluster.heal();
         for node in 0..3 {
-            assert_eq!(room.get(node, key), None, "{key} on {node}");
-            assert!(room.get(node, &format!("new:{key}")).is_some());
+            assert_eq!(cluster.get(node, key), None, "{key} on {node}");
+            assert!(cluster.get(node, &format!("new:{key}")).is_some());
         }
     }
 }
 
 #[test]
-fn a_flush_reaches_who_is_away() {
-    let mut room = Room::new(&[2, 1]);
-    (0..2000).for_each(|n| drop(room.ask(n % 2, &format!("set k{n} v"))));
-    room.heal();
-    room.ask(0, "set late v");
-    room.now_ms += 10;
-    room.nodes[1].clock_off_ms = -HOUR_MS;
-    assert_eq!(room.ask(1, "flushdb"), "+OK\r\n");
-    room.ask(1, "set new v");
-    room.heal();
-    room.sweep();
-    room.heal();
+fn flushdb_reaches_a_partitioned_node() {
+    let mut cluster = TestCluster::new(&[2, 1]);
+    (0..2000).for_each(|n| drop(cluster.run(n % 2, &format!("set k{n} v"))));
+    cluster.heal();
+    cluster.run(0, "set late v");
+    cluster.now_ms += 10;
+    cluster.nodes[1].clock_off_ms = -HOUR_MS;
+    assert_eq!(cluster.run(1, "flushdb"), "+OK\r\n");
+    cluster.run(1, "set new v");
+    cluster.heal();
+    cluster.sweep();
+    cluster.heal();
     for node in 0..2 {
-        let there = (0..2000).filter(|n| room.get(node, &format!("k{n}")).is_some());
-        assert_eq!((there.count(), room.get(node, "new").is_some()), (0, true));
+        let present = (0..2000).filter(|n| cluster.get(node, &format!("k{n}")).is_some());
+        assert_eq!(
+            (present.count(), cluster.get(node, "new").is_some()),
+            (0, true)
+        );
     }
 }
 
 /// Whatever the shards of a node have for clocks: what comes behind a flush stays.
 #[test]
-fn counters_begun_behind_a_flush_stay() {
+fn counters_created_after_a_flush_survive() {
     for (from, to) in [(0, 1), (1, 0)] {
-        let mut room = Room::new(&[4, 1]);
+        let mut cluster = TestCluster::new(&[4, 1]);
         // One shard has gone far ahead of the clock.
-        room.nodes[0].clock_off_ms = HOUR_MS;
-        (0..3).for_each(|n| drop(room.ask(0, &format!("set ahead{n} v"))));
-        room.heal();
-        room.nodes[0].clock_off_ms = 0;
-        room.flush(from);
+        cluster.nodes[0].clock_off_ms = HOUR_MS;
+        (0..3).for_each(|n| drop(cluster.run(0, &format!("set ahead{n} v"))));
+        cluster.heal();
+        cluster.nodes[0].clock_off_ms = 0;
+        cluster.flush(from);
         for n in 0..50 {
-            room.ask(from, &format!("incr k{n}"));
+            cluster.run(from, &format!("incr k{n}"));
         }
         // Not heard of there yet.
-        room.now_ms += 1000;
-        (0..50).for_each(|n| drop(room.ask(to, &format!("incr k{n}"))));
+        cluster.now_ms += 1000;
+        (0..50).for_each(|n| drop(cluster.run(to, &format!("incr k{n}"))));
         for _ in 0..2 {
-            room.heal();
-            room.sweep();
+            cluster.heal();
+            cluster.sweep();
         }
         for node in 0..2 {
             for n in 0..3 {
-                assert_eq!(room.get(node, &format!("ahead{n}")), None);
+                assert_eq!(cluster.get(node, &format!("ahead{n}")), None);
             }
-            let there = (0..50).filter(|n| room.get(node, &format!("k{n}")) == Some("2".into()));
-            assert_eq!(there.count(), 50, "{from}: {node}");
+            let present =
+                (0..50).filter(|n| cluster.get(node, &format!("k{n}")) == Some("2".into()));
+            assert_eq!(present.count(), 50, "{from}: {node}");
         }
     }
 }
 
 /// A key below a floor that is not swept away yet is not there for what adds to it.
 #[test]
-fn what_is_added_to_a_flushed_key_begins_anew() {
-    let mut room = Room::new(&[1, 1]);
-    room.ask(0, "incrby count 7");
-    room.ask(0, "set key v");
-    room.heal();
-    room.now_ms += 10;
-    room.flush(0);
-    room.push(|| false);
-    assert_eq!(room.ask(1, "expire key 100"), ":0\r\n");
-    assert_eq!(room.ask(1, "incr count"), ":1\r\n");
-    room.sweep();
-    room.heal();
-    assert!((0..2).all(|node| room.get(node, "count") == Some("1".into())));
+fn incr_of_a_flushed_key_starts_from_zero() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    cluster.run(0, "incrby count 7");
+    cluster.run(0, "set key v");
+    cluster.heal();
+    cluster.now_ms += 10;
+    cluster.flush(0);
+    cluster.push(|| false);
+    assert_eq!(cluster.run(1, "expire key 100"), ":0\r\n");
+    assert_eq!(cluster.run(1, "incr count"), ":1\r\n");
+    cluster.sweep();
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "count") == Some("1".into())));
 }
 
 /// The others have deleted it long ago, and forgotten that; one goes on with what it had.
 #[test]
-fn what_is_changed_while_away_for_long_does_not_come_back() {
-    let mut room = Room::new(&[1, 1, 1]);
-    room.ask(0, "set key v");
-    room.ask(0, "incrby hits 1000");
-    room.heal();
-    room.now_ms += 10;
-    room.ask(1, "del key");
-    room.ask(1, "del hits");
-    room.compare(0, 1);
-    room.forget(0);
-    room.forget(1);
-    room.now_ms += 10;
-    room.ask(2, "expire key 100");
-    room.ask(2, "incr hits");
-    room.ask(0, "incr hits");
-    room.heal();
+fn a_stale_node_does_not_resurrect_purged_keys() {
+    let mut cluster = TestCluster::new(&[1, 1, 1]);
+    cluster.run(0, "set key v");
+    cluster.run(0, "incrby hits 1000");
+    cluster.heal();
+    cluster.now_ms += 10;
+    cluster.run(1, "del key");
+    cluster.run(1, "del hits");
+    cluster.compare(0, 1);
+    cluster.purge_tombstones(0);
+    cluster.purge_tombstones(1);
+    cluster.now_ms += 10;
+    cluster.run(2, "expire key 100");
+    cluster.run(2, "incr hits");
+    cluster.run(0, "incr hits");
+    cluster.heal();
     for node in 0..3 {
-        assert_eq!(room.get(node, "key"), None);
+        assert_eq!(cluster.get(node, "key"), None);
         // What both have added since.
-        assert_eq!(room.get(node, "hits"), Some("2".into()), "{node}");
+        assert_eq!(cluster.get(node, "hits"), Some("2".into()), "{node}");
     }
 }
 
 /// A node that was alone remembers no deletes, and yet they hold once another comes back.
 #[test]
-fn what_was_deleted_alone_stays_deleted() {
-    let mut room = Room::new(&[1, 1]);
-    room.ask(0, "set key v");
-    room.heal();
-    room.nodes[0].replicas[0].follow(false, Stamp::default(), Stamp::default());
-    room.now_ms += 10;
-    room.ask(0, "del key");
-    room.nodes[0].replicas[0].follow(true, Stamp::default(), Stamp::default());
-    room.heal();
-    assert!((0..2).all(|node| room.get(node, "key").is_none()));
+fn deletes_made_without_peers_survive_a_rejoin() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    cluster.run(0, "set key v");
+    cluster.heal();
+    cluster.nodes[0].replicas[0].set_sync_status(false, Stamp::default(), Stamp::default());
+    cluster.now_ms += 10;
+    cluster.run(0, "del key");
+    cluster.nodes[0].replicas[0].set_sync_status(true, Stamp::default(), Stamp::default());
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "key").is_none()));
 }
 
 #[test]
-fn keys_expire_everywhere_and_the_last_change_of_an_expiry_counts() {
-    let mut room = Room::new(&[1, 1]);
-    room.ask(0, "set key v px 1000");
-    room.ask(0, "incr count");
-    room.ask(0, "pexpire count 1000");
-    room.heal();
-    room.ask(1, "pexpire key 5000");
-    room.now_ms += 2000;
+fn keys_expire_on_all_nodes_and_the_last_expiry_change_wins() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    cluster.run(0, "set key v px 1000");
+    cluster.run(0, "incr count");
+    cluster.run(0, "pexpire count 1000");
+    cluster.heal();
+    cluster.run(1, "pexpire key 5000");
+    cluster.now_ms += 2000;
     // Here it is gone, there somebody wanted it to stay.
-    let expired = room.nodes[0].replicas[0].expire(room.now_ms, &mut 100, Events::ALL);
+    let expired = cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, Events::ALL);
     assert_eq!(expired.len(), 2);
-    assert_eq!(room.get(0, "key"), None);
-    room.heal();
-    assert!((0..2).all(|node| room.get(node, "key") == Some("v".into())));
+    assert_eq!(cluster.get(0, "key"), None);
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "key") == Some("v".into())));
     // Behind its end, both begin the counter anew.
-    (0..2).for_each(|node| drop(room.ask(node, "incr count")));
-    room.heal();
-    assert!((0..2).all(|node| room.get(node, "count") == Some("2".into())));
+    (0..2).for_each(|node| drop(cluster.run(node, "incr count")));
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "count") == Some("2".into())));
 }
 
 #[test]
-fn evicted_keys_go_everywhere_the_oldest_first() {
-    let mut room = Room::new(&[1, 1]);
+fn eviction_removes_the_oldest_keys_on_all_nodes() {
+    let mut cluster = TestCluster::new(&[1, 1]);
     for n in 0..2000 {
-        room.now_ms += 1;
-        room.ask(n % 2, &format!("set k{n} v"));
+        cluster.now_ms += 1;
+        cluster.run(n % 2, &format!("set k{n} v"));
     }
-    room.heal();
-    let replica = &mut room.nodes[0].replicas[0];
-    let bytes = replica.held().bytes as u64 / 8;
-    let (changes, freed) = replica.evict(bytes, false, room.now_ms, Events::ALL);
-    assert!(freed > 0 && changes.len() > 50 && replica.held().gone == 0);
-    assert_eq!(replica.evict(bytes, true, room.now_ms, Events::ALL).1, 0);
-    room.heal();
-    room.sweep();
-    let there = |room: &mut Room, node: usize| {
-        let keys = (0..2000).filter(|n| room.get(node, &format!("k{n}")).is_some());
+    cluster.heal();
+    let replica = &mut cluster.nodes[0].replicas[0];
+    let bytes = replica.stats().bytes as u64 / 8;
+    let (changes, freed) = replica.evict(bytes, false, cluster.now_ms, Events::ALL);
+    assert!(freed > 0 && changes.len() > 50 && replica.stats().tombstones == 0);
+    assert_eq!(replica.evict(bytes, true, cluster.now_ms, Events::ALL).1, 0);
+    cluster.heal();
+    cluster.sweep();
+    let present = |cluster: &mut TestCluster, node: usize| {
+        let keys = (0..2000).filter(|n| cluster.get(node, &format!("k{n}")).is_some());
         keys.collect::<Vec<_>>()
     };
-    let left = there(&mut room, 0);
-    assert_eq!(left, there(&mut room, 1));
+    let left = present(&mut cluster, 0);
+    assert_eq!(left, present(&mut cluster, 1));
     assert!(left.iter().filter(|n| **n > 1000).count() > left.len() / 2);
 }
 
 /// Writes on all sides while clocks jump and most that is said is lost; then all is healed. Each key has its newest
 /// write, counters are the sum of what was added, and it is the same everywhere.
 #[test]
-fn whatever_happens_all_come_to_the_same() {
+fn replicas_converge_after_random_writes_skew_and_loss() {
     for seed in 0..60u64 {
-        let mut dice = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-        let mut draw = move |bound: u64| {
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (dice >> 33) % bound
+        let mut rng_state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+        let mut random = move |bound: u64| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 33) % bound
         };
-        let mut room = Room::new(&[1, 2, 3]);
+        let mut cluster = TestCluster::new(&[1, 2, 3]);
         let mut newest: HashMap<String, (Stamp, Option<String>)> = HashMap::new();
         let mut sums: HashMap<String, i64> = HashMap::new();
         for round in 0..8 {
             // All have all: some counters are deleted, and some nodes forget that.
             for n in 0..6 {
-                if draw(3) == 0 {
+                if random(3) == 0 {
                     let key = format!("count{n}");
-                    room.ask(draw(3) as usize, &format!("del {key}"));
+                    cluster.run(random(3) as usize, &format!("del {key}"));
                     sums.insert(key, 0);
                 }
             }
-            room.heal();
+            cluster.heal();
             (0..3).for_each(|node| {
-                if draw(2) == 0 {
-                    room.forget(node);
+                if random(2) == 0 {
+                    cluster.purge_tombstones(node);
                 }
             });
             for _ in 0..60 {
-                room.now_ms += draw(5);
-                let node = draw(3) as usize;
-                match draw(12) {
-                    0 => room.nodes[node].clock_off_ms = (draw(3) as i64 - 1) * HOUR_MS,
-                    1 => room.push(|| draw(2) == 0),
+                cluster.now_ms += random(5);
+                let node = random(3) as usize;
+                match random(12) {
+                    0 => cluster.nodes[node].clock_off_ms = (random(3) as i64 - 1) * HOUR_MS,
+                    1 => cluster.push(|| random(2) == 0),
                     2..5 => {
-                        let (key, by) = (format!("count{}", draw(6)), draw(9) as i64 - 4);
-                        room.ask(node, &format!("incrby {key} {by}"));
+                        let (key, by) = (format!("count{}", random(6)), random(9) as i64 - 4);
+                        cluster.run(node, &format!("incrby {key} {by}"));
                         *sums.entry(key).or_default() += by;
                     }
-                    5 => drop(room.ask(node, &format!("incr mixed{}", draw(3)))),
-                    6 => drop(room.ask(node, &format!("set mixed{} {}", draw(3), draw(9)))),
-                    7 => drop(room.ask(node, &format!("del mixed{}", draw(3)))),
+                    5 => drop(cluster.run(node, &format!("incr mixed{}", random(3)))),
+                    6 => drop(cluster.run(node, &format!("set mixed{} {}", random(3), random(9)))),
+                    7 => drop(cluster.run(node, &format!("del mixed{}", random(3)))),
                     kind => {
-                        let key = format!("key{}", draw(9));
-                        let value = Some(format!("{seed}:{round}:{}", draw(1 << 30)));
+                        let key = format!("key{}", random(9));
+                        let value = Some(format!("{seed}:{round}:{}", random(1 << 30)));
                         let value = value.filter(|_| kind != 8);
-                        let asked = match &value {
+                        let request = match &value {
                             Some(value) => format!("set {key} {value}"),
                             None => format!("del {key}"),
                         };
-                        if room.ask(node, &asked) != ":0\r\n" {
-                            let written = room.written(node, &key);
+                        if cluster.run(node, &request) != ":0\r\n" {
+                            let written = cluster.written(node, &key);
                             let known = newest.entry(key).or_default();
                             *known = known.clone().max((written, value));
                         }
                     }
                 }
             }
-            room.heal();
+            cluster.heal();
             for node in 0..3 {
                 for (key, (_, value)) in &newest {
-                    assert_eq!(room.get(node, key), *value, "{key} on {node}, seed {seed}");
+                    assert_eq!(
+                        cluster.get(node, key),
+                        *value,
+                        "{key} on {node}, seed {seed}"
+                    );
                 }
                 for (key, sum) in &sums {
-                    let found = room.get(node, key).map_or(0, |text| text.parse().unwrap());
+                    let found = cluster
+                        .get(node, key)
+                        .map_or(0, |text| text.parse().unwrap());
                     assert_eq!(found, *sum, "{key} on {node}, seed {seed}, round {round}");
                 }
                 for key in ["mixed0", "mixed1", "mixed2"] {
-                    assert_eq!(room.get(node, key), room.get(0, key), "{key}, seed {seed}");
+                    assert_eq!(
+                        cluster.get(node, key),
+                        cluster.get(0, key),
+                        "{key}, seed {seed}"
+                    );
                 }
             }
         }
@@ -494,19 +521,19 @@ fn whatever_happens_all_come_to_the_same() {
 }
 
 /// Hears what a node does that a Redis follows.
-struct Followed;
+struct PropagatingListener;
 
-impl Listener for Followed {
-    fn asked(&self) -> Events {
-        Events::PASSED_ON
+impl Listener for PropagatingListener {
+    fn wanted_events(&self) -> Events {
+        Events::PROPAGATED
     }
 }
 
 #[test]
-fn nothing_piles_up_for_a_redis_that_follows() {
-    let mut room = Room::new(&[1]);
+fn writes_are_not_buffered_for_redis_replicas() {
+    let mut cluster = TestCluster::new(&[1]);
     for line in ["set a 1", "incr a", "del a"] {
-        room.ask_heard(0, line, &mut Followed);
+        cluster.run_with_listener(0, line, &mut PropagatingListener);
     }
-    assert!(room.nodes[0].replicas[0].sink.passed.is_empty());
+    assert!(cluster.nodes[0].replicas[0].sink.propagated.is_empty());
 }

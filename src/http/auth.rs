@@ -14,22 +14,22 @@ use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 
-use super::answer::Refusal;
-use super::site::Site;
+use super::response::HttpError;
+use super::state::HttpState;
 
 /// Where a connection comes from.
 #[derive(Debug, Clone, Copy)]
-pub struct Visitor {
+pub struct ConnectionInfo {
     pub address: SocketAddr,
-    pub is_secured: bool,
+    pub is_tls: bool,
 }
 
 /// Who makes a request, as he says.
 #[derive(Debug)]
-pub struct Claim {
+pub struct ClaimedIdentity {
     pub address: SocketAddr,
     /// It comes from this machine, and no proxy passed it on.
-    pub is_here: bool,
+    pub is_local: bool,
     pub credentials: Option<Credentials>,
 }
 
@@ -53,24 +53,28 @@ const FORWARDED: [HeaderName; 3] = [
 ///
 /// # Errors
 /// It is not to be answered.
-pub fn look_at(site: &Site, visitor: Visitor, request: &Parts) -> Result<Claim, Refusal> {
+pub fn check_request(
+    state: &HttpState,
+    connection: ConnectionInfo,
+    request: &Parts,
+) -> Result<ClaimedIdentity, HttpError> {
     let headers = &request.headers;
-    check_origin(visitor, request)?;
+    check_origin(connection, request)?;
     let credentials = credentials(headers)?;
-    let is_passed_on = FORWARDED.iter().any(|name| headers.contains_key(name));
-    let is_here = visitor.address.ip().to_canonical().is_loopback() && !is_passed_on;
+    let is_proxied = FORWARDED.iter().any(|name| headers.contains_key(name));
+    let is_local = connection.address.ip().to_canonical().is_loopback() && !is_proxied;
     if credentials.is_none() {
-        check_host(site, headers)?;
+        check_host(state, headers)?;
     }
-    Ok(Claim {
-        address: visitor.address,
-        is_here,
+    Ok(ClaimedIdentity {
+        address: connection.address,
+        is_local,
         credentials,
     })
 }
 
-fn forbidden(text: &str) -> Refusal {
-    Refusal::new(StatusCode::FORBIDDEN, format!("DENIED {text}"))
+fn forbidden(text: &str) -> HttpError {
+    HttpError::new(StatusCode::FORBIDDEN, format!("DENIED {text}"))
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
@@ -79,36 +83,38 @@ fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 
 /// # Errors
 /// A page of another origin has it sent.
-pub fn check_origin(visitor: Visitor, request: &Parts) -> Result<(), Refusal> {
-    const OTHER: &str = "cross-origin request rejected";
+pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), HttpError> {
+    const CROSS_ORIGIN: &str = "cross-origin request rejected";
     let headers = &request.headers;
-    let is_visit = request.method == Method::GET
+    let is_navigation = request.method == Method::GET
         && request.uri.path() == "/"
         && text(headers, FETCH_MODE) == Some("navigate");
     match text(headers, FETCH_SITE) {
         None | Some("same-origin" | "none") => {}
         // Somebody follows a link to the console.
-        Some(_) if is_visit => {}
-        Some(_) => return Err(forbidden(OTHER)),
+        Some(_) if is_navigation => {}
+        Some(_) => return Err(forbidden(CROSS_ORIGIN)),
     }
     let Some(origin) = text(headers, header::ORIGIN) else {
         return Ok(());
     };
     let (scheme, host) = origin.split_once("://").unwrap_or_default();
     // A proxy may have encrypted what comes in the clear.
-    let is_scheme = scheme == "https" || (scheme == "http" && !visitor.is_secured);
-    let is_own = is_scheme && text(headers, header::HOST) == Some(host);
-    is_own.then_some(()).ok_or_else(|| forbidden(OTHER))
+    let is_scheme = scheme == "https" || (scheme == "http" && !connection.is_tls);
+    let is_same_origin = is_scheme && text(headers, header::HOST) == Some(host);
+    is_same_origin
+        .then_some(())
+        .ok_or_else(|| forbidden(CROSS_ORIGIN))
 }
 
 /// # Errors
 /// The request is addressed to a name that this node does not know as its own: somebody may have had it lead
 /// here.
-fn check_host(site: &Site, headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_host(state: &HttpState, headers: &HeaderMap) -> Result<(), HttpError> {
     let host = text(headers, header::HOST).unwrap_or_default();
-    let name = name_of(host).to_lowercase();
+    let name = host_name(host).to_lowercase();
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    if is_address || name.ends_with(".localhost") || site.names.contains(&name) {
+    if is_address || name.ends_with(".localhost") || state.host_names.contains(&name) {
         return Ok(());
     }
     Err(forbidden(
@@ -118,7 +124,7 @@ fn check_host(site: &Site, headers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 /// `Host` without its port.
-fn name_of(host: &str) -> &str {
+fn host_name(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
@@ -127,32 +133,32 @@ fn name_of(host: &str) -> &str {
 
 /// # Errors
 /// `Authorization` cannot be read.
-fn credentials(headers: &HeaderMap) -> Result<Option<Credentials>, Refusal> {
+fn credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpError> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };
-    let wrong = || {
+    let invalid = || {
         let text = "WRONGPASS Authorization should be 'Basic' with name:password in base64, or 'Bearer' with a \
                     user's password";
-        Refusal::of_text(text.into())
+        HttpError::from_message(text.into())
     };
     let value = value.as_bytes().trim_ascii();
     let space = value
         .iter()
         .position(|byte| *byte == b' ')
-        .ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
     let (scheme, rest) = (&value[..space], value[space..].trim_ascii());
     if scheme.eq_ignore_ascii_case(b"bearer") && !rest.is_empty() {
         return Ok(Some(Credentials::Token(rest.to_vec())));
     }
     if !scheme.eq_ignore_ascii_case(b"basic") {
-        return Err(wrong());
+        return Err(invalid());
     }
-    let mut name = STANDARD.decode(rest).map_err(|_| wrong())?;
+    let mut name = STANDARD.decode(rest).map_err(|_| invalid())?;
     let colon = name
         .iter()
         .position(|byte| *byte == b':')
-        .ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
     let password = name.split_off(colon + 1);
     name.pop();
     Ok(Some(Credentials::Basic(name, password)))
@@ -173,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn other_origins_are_sent_away() {
-        let visitor = Visitor {
+    fn cross_origin_requests_are_rejected() {
+        let connection = ConnectionInfo {
             address: ([127, 0, 0, 1], 5).into(),
-            is_secured: false,
+            is_tls: false,
         };
         let host = ("host", "127.0.0.1:8080");
-        for (line, headers, is_taken) in [
+        for (line, headers, is_accepted) in [
             ("GET /v1/keys", vec![host], true),
             (
                 "GET /v1/keys",
@@ -223,13 +229,13 @@ mod tests {
                 true,
             ),
         ] {
-            let taken = check_origin(visitor, &parts(line, &headers));
-            assert_eq!(taken.is_ok(), is_taken, "{line} {headers:?}");
+            let result = check_origin(connection, &parts(line, &headers));
+            assert_eq!(result.is_ok(), is_accepted, "{line} {headers:?}");
         }
     }
 
     #[test]
-    fn names_stand_before_ports() {
+    fn host_name_strips_the_port() {
         for (host, name) in [
             ("a:1", "a"),
             ("a", "a"),
@@ -237,12 +243,12 @@ mod tests {
             ("[::1]", "[::1]"),
             ("", ""),
         ] {
-            assert_eq!(name_of(host), name);
+            assert_eq!(host_name(host), name);
         }
     }
 
     #[test]
-    fn credentials_are_read() {
+    fn basic_and_bearer_credentials_are_parsed() {
         let read = |value: &str| credentials(&parts("GET /", &[("authorization", value)]).headers);
         let basic =
             |name: &str, password: &str| Some(Credentials::Basic(name.into(), password.into()));
@@ -252,8 +258,8 @@ mod tests {
             read("Bearer x.y").unwrap(),
             Some(Credentials::Token(b"x.y".into()))
         );
-        for wrong in ["", "Basic", "Basic !", "Basic YQ==", "Bearer ", "Digest a"] {
-            assert!(read(wrong).is_err(), "{wrong}");
+        for invalid in ["", "Basic", "Basic !", "Basic YQ==", "Bearer ", "Digest a"] {
+            assert!(read(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -10,48 +10,51 @@ use std::time::Duration;
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 
-use crate::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_S, HTTP_FRAME_BYTES};
+use crate::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_TIMEOUT_S, HTTP_FRAME_BYTES};
 
-use super::answer::Refusal;
-use super::connections::Asking;
-use super::site::{Room, Share};
+use super::connections::RequestGuard;
+use super::response::HttpError;
+use super::state::{BodyBudget, BodyReservation};
 
 /// What a response carries.
 pub struct Payload {
     content: Content,
     /// Its part of the room until it is sent.
-    _share: Option<Share>,
-    _asking: Option<Asking>,
+    _reservation: Option<BodyReservation>,
+    _request: Option<RequestGuard>,
 }
 
 enum Content {
-    Whole(Bytes),
+    Buffered(Bytes),
     /// One piece after the other, until there is no more.
-    Pieces(Pieces),
+    Streamed(ChunkSource),
 }
 
 /// Gives the next piece, or has the task woken when there is one.
-pub type Pieces = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Bytes>>>;
+pub type ChunkSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Bytes>>>;
 
 impl Payload {
     /// What takes this part of the room, which grows if it has to.
     ///
     /// # Errors
     /// Other clients have too much to read.
-    pub fn within(bytes: Vec<u8>, mut share: Share) -> Result<Payload, Refusal> {
-        if !share.grow(bytes.len().saturating_sub(share.bytes())) {
+    pub fn with_reservation(
+        bytes: Vec<u8>,
+        mut reservation: BodyReservation,
+    ) -> Result<Payload, HttpError> {
+        if !reservation.grow(bytes.len().saturating_sub(reservation.bytes())) {
             return Err(busy());
         }
         Ok(Payload {
-            _share: Some(share),
+            _reservation: Some(reservation),
             ..bytes.into()
         })
     }
 
     /// The request is under way until all of this is sent.
-    pub fn answering(self, asking: Asking) -> Payload {
+    pub fn with_guard(self, request: RequestGuard) -> Payload {
         Payload {
-            _asking: Some(asking),
+            _request: Some(request),
             ..self
         }
     }
@@ -61,39 +64,39 @@ impl Payload {
 ///
 /// # Errors
 /// Other clients have them.
-pub fn reserve(room: &Room, bytes: usize) -> Result<Share, Refusal> {
-    room.take(bytes).ok_or_else(busy)
+pub fn reserve(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
+    budget.reserve(bytes).ok_or_else(busy)
 }
 
-fn busy() -> Refusal {
-    Refusal::of_text("BUSY the memory limit for request bodies is reached".into())
+fn busy() -> HttpError {
+    HttpError::from_message("BUSY the memory limit for request bodies is reached".into())
 }
 
 impl From<Content> for Payload {
     fn from(content: Content) -> Payload {
         Payload {
             content,
-            _share: None,
-            _asking: None,
+            _reservation: None,
+            _request: None,
         }
     }
 }
 
 impl From<Vec<u8>> for Payload {
     fn from(bytes: Vec<u8>) -> Payload {
-        Content::Whole(bytes.into()).into()
+        Content::Buffered(bytes.into()).into()
     }
 }
 
 impl From<&'static str> for Payload {
     fn from(text: &'static str) -> Payload {
-        Content::Whole(text.into()).into()
+        Content::Buffered(text.into()).into()
     }
 }
 
-impl From<Pieces> for Payload {
-    fn from(pieces: Pieces) -> Payload {
-        Content::Pieces(pieces).into()
+impl From<ChunkSource> for Payload {
+    fn from(chunks: ChunkSource) -> Payload {
+        Content::Streamed(chunks).into()
     }
 }
 
@@ -107,34 +110,34 @@ impl Body for Payload {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut self.content {
             // In pieces, so that a client that does not read keeps its part of the room.
-            Content::Whole(bytes) => {
-                let piece = bytes.split_to(bytes.len().min(HTTP_FRAME_BYTES));
-                Poll::Ready((!piece.is_empty()).then_some(piece))
+            Content::Buffered(bytes) => {
+                let chunk = bytes.split_to(bytes.len().min(HTTP_FRAME_BYTES));
+                Poll::Ready((!chunk.is_empty()).then_some(chunk))
             }
-            Content::Pieces(next) => next(context),
+            Content::Streamed(next) => next(context),
         };
-        next.map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
+        next.map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(&self.content, Content::Whole(bytes) if bytes.is_empty())
+        matches!(&self.content, Content::Buffered(bytes) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Content::Pieces(_) => SizeHint::default(),
+            Content::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Content::Streamed(_) => SizeHint::default(),
         }
     }
 }
 
 /// The body of a request. It takes its part of the room as long as it is there.
-pub struct Received {
+pub struct RequestBody {
     bytes: Vec<u8>,
-    _share: Share,
+    _reservation: BodyReservation,
 }
 
-impl Deref for Received {
+impl Deref for RequestBody {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -146,41 +149,41 @@ impl Deref for Received {
 ///
 /// # Errors
 /// It is too large, comes too slowly, or breaks off.
-pub async fn receive(mut body: Incoming, room: &Room) -> Result<Received, Refusal> {
+pub async fn receive(mut body: Incoming, budget: &BodyBudget) -> Result<RequestBody, HttpError> {
     let too_large = || {
         let text = format!("request body too large: the limit is {HTTP_BODY_BYTES_MAX} bytes");
-        Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+        HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     };
     if body.size_hint().lower() > HTTP_BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
     let read = async {
         let mut bytes = Vec::new();
-        let mut share = reserve(room, 0)?;
+        let mut reservation = reserve(budget, 0)?;
         while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-            let frame = frame.map_err(|_| Refusal::bad_request("incomplete request body"))?;
-            let Ok(piece) = frame.into_data() else {
+            let frame = frame.map_err(|_| HttpError::bad_request("incomplete request body"))?;
+            let Ok(chunk) = frame.into_data() else {
                 continue;
             };
-            if bytes.len() + piece.len() > HTTP_BODY_BYTES_MAX {
+            if bytes.len() + chunk.len() > HTTP_BODY_BYTES_MAX {
                 return Err(too_large());
             }
-            if !share.grow(piece.len()) {
+            if !reservation.grow(chunk.len()) {
                 return Err(busy());
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
-        Ok(Received {
+        Ok(RequestBody {
             bytes,
-            _share: share,
+            _reservation: reservation,
         })
     };
-    let slow = |_| {
-        Refusal::new(
+    let timed_out = |_| {
+        HttpError::new(
             StatusCode::REQUEST_TIMEOUT,
             "timed out reading the request body",
         )
     };
-    let read = tokio::time::timeout(Duration::from_secs(HTTP_BODY_S), read);
-    read.await.map_err(slow)?
+    let read = tokio::time::timeout(Duration::from_secs(HTTP_BODY_TIMEOUT_S), read);
+    read.await.map_err(timed_out)?
 }

@@ -12,8 +12,8 @@ pub struct ConnectionTable {
     count: Cell<usize>,
     count_max: usize,
     /// What ends each that asks nothing at present, in the order in which they became silent.
-    silent: RefCell<BTreeMap<u64, AbortHandle>>,
-    next: Cell<u64>,
+    idle: RefCell<BTreeMap<u64, AbortHandle>>,
+    next_idle_id: Cell<u64>,
 }
 
 impl ConnectionTable {
@@ -21,73 +21,73 @@ impl ConnectionTable {
         Rc::new(ConnectionTable {
             count: Cell::new(0),
             count_max,
-            silent: RefCell::default(),
-            next: Cell::new(0),
+            idle: RefCell::default(),
+            next_idle_id: Cell::new(0),
         })
     }
 
-    /// A place for one more, whose task `end` ends. `None`: all places are taken by requests.
-    pub fn take(self: &Rc<Self>, end: AbortHandle) -> Option<Rc<Place>> {
+    /// A place for one more, whose task `abort` ends. `None`: all places are taken by requests.
+    pub fn admit(self: &Rc<Self>, abort: AbortHandle) -> Option<Rc<ConnectionEntry>> {
         if self.count.get() >= self.count_max {
-            let (_, longest) = self.silent.borrow_mut().pop_first()?;
+            let (_, longest) = self.idle.borrow_mut().pop_first()?;
             longest.abort();
         }
         self.count.update(|count| count + 1);
-        let place = Place {
+        let entry = ConnectionEntry {
             connections: self.clone(),
-            number: Cell::new(0),
-            end,
+            idle_id: Cell::new(0),
+            abort,
         };
-        place.fall_silent();
-        Some(Rc::new(place))
+        entry.mark_idle();
+        Some(Rc::new(entry))
     }
 }
 
 /// A connection's place, as long as this is there.
-pub struct Place {
+pub struct ConnectionEntry {
     connections: Rc<ConnectionTable>,
     /// Its number among the silent ones.
-    number: Cell<u64>,
-    end: AbortHandle,
+    idle_id: Cell<u64>,
+    abort: AbortHandle,
 }
 
-impl Place {
-    fn fall_silent(&self) {
-        let number = self
+impl ConnectionEntry {
+    fn mark_idle(&self) {
+        let idle_id = self
             .connections
-            .next
-            .replace(self.connections.next.get() + 1);
-        self.number.set(number);
-        let mut silent = self.connections.silent.borrow_mut();
-        silent.insert(number, self.end.clone());
+            .next_idle_id
+            .replace(self.connections.next_idle_id.get() + 1);
+        self.idle_id.set(idle_id);
+        let mut idle = self.connections.idle.borrow_mut();
+        idle.insert(idle_id, self.abort.clone());
     }
 
     /// Its client asks for something: it stays until that is answered.
-    pub fn ask(self: &Rc<Self>) -> Asking {
+    pub fn start_request(self: &Rc<Self>) -> RequestGuard {
         self.connections
-            .silent
+            .idle
             .borrow_mut()
-            .remove(&self.number.get());
-        Asking(self.clone())
+            .remove(&self.idle_id.get());
+        RequestGuard(self.clone())
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionEntry {
     fn drop(&mut self) {
         self.connections
-            .silent
+            .idle
             .borrow_mut()
-            .remove(&self.number.get());
+            .remove(&self.idle_id.get());
         self.connections.count.update(|count| count - 1);
     }
 }
 
 /// A request until its response has left.
-pub struct Asking(Rc<Place>);
+pub struct RequestGuard(Rc<ConnectionEntry>);
 
-impl Drop for Asking {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.0.fall_silent();
+        self.0.mark_idle();
     }
 }
 
@@ -96,24 +96,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_silent_for_longest_makes_room() {
+    fn a_full_table_evicts_the_longest_idle_connection() {
         let connections = ConnectionTable::new(2);
-        let ends: Vec<AbortHandle> = (0..5).map(|_| AbortHandle::new_pair().0).collect();
-        let first = connections.take(ends[0].clone()).unwrap();
-        let second = connections.take(ends[1].clone()).unwrap();
-        drop(first.ask());
+        let handles: Vec<AbortHandle> = (0..5).map(|_| AbortHandle::new_pair().0).collect();
+        let first = connections.admit(handles[0].clone()).unwrap();
+        let second = connections.admit(handles[1].clone()).unwrap();
+        drop(first.start_request());
         // The first one has said something since.
-        let third = connections.take(ends[2].clone()).unwrap();
-        assert!(ends[1].is_aborted() && !ends[0].is_aborted());
+        let third = connections.admit(handles[2].clone()).unwrap();
+        assert!(handles[1].is_aborted() && !handles[0].is_aborted());
         drop(second);
-        let asking = [first.ask(), third.ask()];
-        assert!(connections.take(ends[3].clone()).is_none());
-        drop(asking);
+        let requests = [first.start_request(), third.start_request()];
+        assert!(connections.admit(handles[3].clone()).is_none());
+        drop(requests);
         drop((first, third));
         assert_eq!(
-            (connections.count.get(), connections.silent.borrow().len()),
+            (connections.count.get(), connections.idle.borrow().len()),
             (0, 0)
         );
-        assert!(connections.take(ends[4].clone()).is_some());
+        assert!(connections.admit(handles[4].clone()).is_some());
     }
 }

@@ -17,7 +17,7 @@ use crate::resp::format_double;
 const BASE64: &str = "base64";
 
 /// A reply.
-pub fn shown(reply: Reply) -> Value {
+pub fn from_reply(reply: Reply) -> Value {
     match reply {
         Reply::Nil => Value::Null,
         Reply::Status(text) => Value::String(text),
@@ -28,7 +28,7 @@ pub fn shown(reply: Reply) -> Value {
             None => Value::String(format_double(value)),
         },
         Reply::Bytes(bytes) => text(bytes),
-        Reply::Array(items) | Reply::Set(items) => items.into_iter().map(shown).collect(),
+        Reply::Array(items) | Reply::Set(items) => items.into_iter().map(from_reply).collect(),
         Reply::Map(pairs) => map(pairs),
         Reply::Error(text) => json!({ "error": text }),
     }
@@ -47,7 +47,7 @@ fn map(pairs: Vec<(Reply, Reply)>) -> Value {
     let is_plain = names.clone().all(|name| name.is_some()) && !names.eq([Some(BASE64)]);
     let pairs = pairs
         .into_iter()
-        .map(|(name, value)| (shown(name), shown(value)));
+        .map(|(name, value)| (from_reply(name), from_reply(value)));
     let pairs: Vec<(Value, Value)> = pairs.collect();
     if is_plain {
         let named = pairs.iter().map(|(name, value)| {
@@ -100,16 +100,16 @@ impl<'j> Iterator for Numbers<'j> {
 /// # Errors
 /// Anything else.
 pub fn argument(value: &Value, numbers: &mut Numbers<'_>) -> Result<Vec<u8>, &'static str> {
-    const WRONG: &str = "should be a string, a number, or {\"base64\": \"..\"}";
+    const INVALID: &str = "should be a string, a number, or {\"base64\": \"..\"}";
     match value {
         Value::String(text) => Ok(text.as_bytes().to_vec()),
-        Value::Number(_) => numbers.next().map(<[u8]>::to_vec).ok_or(WRONG),
+        Value::Number(_) => numbers.next().map(<[u8]>::to_vec).ok_or(INVALID),
         Value::Object(object) if object.len() == 1 => {
-            let encoded = object.get(BASE64).and_then(Value::as_str).ok_or(WRONG)?;
-            let wrong = |_| "has invalid base64";
-            STANDARD.decode(encoded).map_err(wrong)
+            let encoded = object.get(BASE64).and_then(Value::as_str).ok_or(INVALID)?;
+            let invalid = |_| "has invalid base64";
+            STANDARD.decode(encoded).map_err(invalid)
         }
-        _ => Err(WRONG),
+        _ => Err(INVALID),
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reply_can_be_told_from_others() {
+    fn replies_convert_to_unambiguous_json() {
         let bytes = |text: &[u8]| Reply::Bytes(text.to_vec());
         let pair = |name: &[u8]| (bytes(name), Reply::Int(1));
         for (reply, expected) in [
@@ -143,12 +143,12 @@ mod tests {
                 json!([[{ "base64": "/w==" }, 1]]),
             ),
         ] {
-            assert_eq!(shown(reply), expected);
+            assert_eq!(from_reply(reply), expected);
         }
     }
 
     #[test]
-    fn arguments_are_bytes() {
+    fn json_arguments_convert_to_bytes() {
         let read = |text: &str| {
             argument(
                 &serde_json::from_str(text).unwrap(),
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(read("-17"), Ok(b"-17".to_vec()));
         assert_eq!(read("2.5"), Ok(b"2.5".to_vec()));
         assert_eq!(read("{\"base64\":\"/wA=\"}"), Ok(b"\xff\0".to_vec()));
-        for wrong in [
+        for invalid in [
             "null",
             "true",
             "[]",
@@ -167,7 +167,7 @@ mod tests {
             "{\"base64\":1}",
             "{\"base64\":\"?\"}",
         ] {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(read(invalid).is_err(), "{invalid}");
         }
     }
 }

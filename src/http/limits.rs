@@ -4,13 +4,13 @@
 pub const HTTP_HEADER_BYTES_MAX: usize = 64 * 1024;
 
 /// How long a client may take for its headers, for its handshake, and between two requests, in seconds.
-pub const HTTP_HEADER_S: u64 = 30;
+pub const HTTP_HEADER_TIMEOUT_S: u64 = 30;
 
 /// Bytes of a request's body. Larger values go by RESP.
 pub const HTTP_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How long a client may take for a body, in seconds.
-pub const HTTP_BODY_S: u64 = 120;
+pub const HTTP_BODY_TIMEOUT_S: u64 = 120;
 
 /// Bytes of all bodies together, in both directions, unless one client alone has more.
 pub const HTTP_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -19,17 +19,17 @@ pub const HTTP_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const HTTP_FRAME_BYTES: usize = 256 * 1024;
 
 /// How long the kernel waits for a client that does not read, or is gone without a word, in seconds.
-pub const HTTP_SILENCE_S: u64 = 30;
+pub const HTTP_TCP_TIMEOUT_S: u64 = 30;
 
 /// A client that listens hears something at least this often, in seconds: proxies give up after 60.
-pub const HTTP_BEAT_S: u64 = 15;
+pub const HTTP_KEEPALIVE_S: u64 = 15;
 
 /// How long a probe of the node's health may take, in ms. Kubernetes waits a second for it.
-pub const HTTP_PROBE_MS: u64 = 900;
+pub const HTTP_PROBE_TIMEOUT_MS: u64 = 900;
 
 /// Requests whose commands are carried out at a time: enough for each sync of a disk to serve many, few enough for
 /// replies of many megabytes.
-pub const HTTP_TURNS: usize = 16;
+pub const HTTP_CONCURRENCY_MAX: usize = 16;
 
 /// Commands in one request: each takes some 500 bytes besides its own.
 pub const HTTP_PIPELINE_MAX: usize = 10_000;
@@ -38,4 +38,4 @@ pub const HTTP_PIPELINE_MAX: usize = 10_000;
 pub const HTTP_KEYS_MAX: usize = 10_000;
 
 const _: () = assert!(HTTP_BODY_BYTES_MAX <= HTTP_BYTES_MAX);
-const _: () = assert!(HTTP_BEAT_S < HTTP_SILENCE_S);
+const _: () = assert!(HTTP_KEEPALIVE_S < HTTP_TCP_TIMEOUT_S);

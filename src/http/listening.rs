@@ -23,19 +23,19 @@ pub fn listen(hosts: &[String], port: u16) -> Result<Vec<TcpListener>, Fatal> {
             Ok(listener) => listeners.push(listener),
             Err(error) if host.starts_with('-') && (is_unknown || is_missing(&error)) => {}
             Err(error) => {
-                let more = match error.kind() {
+                let hint = match error.kind() {
                     ErrorKind::AddrInUse => ": give another --http-port",
                     _ => advice(&error),
                 };
                 return Err(Fatal::Setup(format!(
-                    "cannot listen for HTTP on {host}, port {port}: {error}{more}"
+                    "cannot listen for HTTP on {host}, port {port}: {error}{hint}"
                 )));
             }
         }
     }
     if listeners.is_empty() && !hosts.is_empty() {
-        let why = "none of the http-bind addresses exists on this machine: use one that does";
-        return Err(Fatal::Setup(why.into()));
+        let reason = "none of the http-bind addresses exists on this machine: use one that does";
+        return Err(Fatal::Setup(reason.into()));
     }
     Ok(listeners)
 }

@@ -24,7 +24,6 @@
 //!
 //! Not done here: HTTP/2, which a proxy in front can speak.
 
-mod answer;
 mod api;
 mod auth;
 mod body;
@@ -35,9 +34,10 @@ mod json;
 mod limits;
 mod listening;
 mod query;
+mod response;
 mod routes;
 mod server;
 mod session;
-mod site;
+mod state;
 
 pub use server::Server;

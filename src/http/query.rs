@@ -3,7 +3,7 @@
 use crate::config::{Consistency, Durability};
 use crate::limits::DATABASES;
 
-use super::answer::Refusal;
+use super::response::HttpError;
 
 /// The parameters of a request. Each is taken once; what is left in the end was none.
 pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
@@ -11,14 +11,14 @@ pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 impl Query {
     /// # Errors
     /// A `%` without two digits.
-    pub fn read(text: Option<&str>) -> Result<Query, Refusal> {
+    pub fn parse(text: Option<&str>) -> Result<Query, HttpError> {
         let pairs = text.unwrap_or_default().split('&');
         let pairs = pairs.filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let decode = |text: &str| decode(&text.replace('+', " "));
             Ok((decode(name)?, decode(value)?))
         });
-        pairs.collect::<Result<_, Refusal>>().map(Query)
+        pairs.collect::<Result<_, HttpError>>().map(Query)
     }
 
     /// All values of a parameter that may come several times.
@@ -29,17 +29,17 @@ impl Query {
 
     /// # Errors
     /// It comes twice.
-    pub fn one(&mut self, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
+    pub fn one(&mut self, name: &str) -> Result<Option<Vec<u8>>, HttpError> {
         let mut values = self.all(name);
         match values.len() {
             0..=1 => Ok(values.pop()),
-            _ => Err(Refusal::bad_request(format!(
+            _ => Err(HttpError::bad_request(format!(
                 "duplicate parameter '{name}'"
             ))),
         }
     }
 
-    /// What `read` makes of a parameter's text.
+    /// What `parse` makes of a parameter's text.
     ///
     /// # Errors
     /// It is not what it should be, which `expected` says.
@@ -48,17 +48,17 @@ impl Query {
         name: &str,
         expected: &str,
         read: impl FnOnce(&str) -> Option<T>,
-    ) -> Result<Option<T>, Refusal> {
+    ) -> Result<Option<T>, HttpError> {
         let Some(value) = self.one(name)? else {
             return Ok(None);
         };
         let found = std::str::from_utf8(&value).ok().and_then(read);
-        let wrong = || Refusal::bad_request(format!("'{name}' should be {expected}"));
-        found.map(Some).ok_or_else(wrong)
+        let invalid = || HttpError::bad_request(format!("'{name}' should be {expected}"));
+        found.map(Some).ok_or_else(invalid)
     }
 
     /// `true` or `false`; also the name alone.
-    pub fn flag(&mut self, name: &str) -> Result<bool, Refusal> {
+    pub fn flag(&mut self, name: &str) -> Result<bool, HttpError> {
         let read = |text: &str| match text {
             "" | "true" => Some(true),
             "false" => Some(false),
@@ -69,12 +69,14 @@ impl Query {
 
     /// # Errors
     /// A parameter was not taken: there is none of this name.
-    pub fn finish(self) -> Result<(), Refusal> {
+    pub fn finish(self) -> Result<(), HttpError> {
         match self.0.first() {
             None => Ok(()),
             Some((name, _)) => {
                 let name = String::from_utf8_lossy(name);
-                Err(Refusal::bad_request(format!("unknown parameter '{name}'")))
+                Err(HttpError::bad_request(format!(
+                    "unknown parameter '{name}'"
+                )))
             }
         }
     }
@@ -82,16 +84,16 @@ impl Query {
 
 /// On which database, and how, commands are carried out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Manner {
+pub struct RequestOptions {
     pub db: usize,
     pub consistency: Option<Consistency>,
     pub durability: Option<Durability>,
 }
 
-impl Manner {
+impl RequestOptions {
     /// # Errors
     /// What is wrong with `db`, `consistency` or `durability`.
-    pub fn take(query: &mut Query) -> Result<Manner, Refusal> {
+    pub fn take(query: &mut Query) -> Result<RequestOptions, HttpError> {
         let number = |text: &str| text.parse().ok().filter(|db| *db < DATABASES);
         let db = query.read_one("db", &format!("0 to {}", DATABASES - 1), number)?;
         let levels = "stale, bounded:<ms>, leader or linearizable";
@@ -99,7 +101,7 @@ impl Manner {
             Consistency::parse(&text.split([':', ' ']).collect::<Vec<_>>())
         })?;
         let levels = "low, medium, high or all";
-        Ok(Manner {
+        Ok(RequestOptions {
             db: db.unwrap_or(0),
             consistency,
             durability: query.read_one("durability", levels, Durability::parse)?,
@@ -111,12 +113,12 @@ impl Manner {
 ///
 /// # Errors
 /// A `%` without two digits.
-pub fn decode(text: &str) -> Result<Vec<u8>, Refusal> {
+pub fn decode(text: &str) -> Result<Vec<u8>, HttpError> {
     // The library would pass a malformed escape through.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match text.split('%').skip(1).all(is_escape) {
         true => Ok(percent_encoding::percent_decode_str(text).collect()),
-        false => Err(Refusal::bad_request(
+        false => Err(HttpError::bad_request(
             "invalid percent-encoding in the URL: % needs two hex digits",
         )),
     }
@@ -127,22 +129,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_taken_once() {
-        let mut query = Query::read(Some("a=1&b=%41+%2B&b=&c&db=3&consistency=bounded:7")).unwrap();
+    fn parameters_are_parsed_and_invalid_ones_rejected() {
+        let mut query =
+            Query::parse(Some("a=1&b=%41+%2B&b=&c&db=3&consistency=bounded:7")).unwrap();
         assert_eq!(query.one("a").unwrap(), Some(b"1".to_vec()));
         assert_eq!(query.all("b"), [b"A +".to_vec(), b"".to_vec()]);
         assert!(query.flag("c").unwrap() && !query.flag("d").unwrap());
-        let manner = Manner::take(&mut query).unwrap();
+        let options = RequestOptions::take(&mut query).unwrap();
         let consistency = Some(Consistency::Bounded(7));
-        assert_eq!((manner.db, manner.consistency), (3, consistency));
+        assert_eq!((options.db, options.consistency), (3, consistency));
         assert!(query.finish().is_ok());
-        for wrong in ["db=16", "db=x", "db=1&db=1", "durability=hi", "x=1"] {
-            let mut query = Query::read(Some(wrong)).unwrap();
-            let taken = Manner::take(&mut query).and_then(|_| query.finish());
-            assert!(taken.is_err(), "{wrong}");
+        for invalid in ["db=16", "db=x", "db=1&db=1", "durability=hi", "x=1"] {
+            let mut query = Query::parse(Some(invalid)).unwrap();
+            let taken = RequestOptions::take(&mut query).and_then(|_| query.finish());
+            assert!(taken.is_err(), "{invalid}");
         }
-        for wrong in ["%", "%4", "%+1", "%zz", "a%C3%A"] {
-            assert!(decode(wrong).is_err(), "{wrong}");
+        for invalid in ["%", "%4", "%+1", "%zz", "a%C3%A"] {
+            assert!(decode(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -7,17 +7,17 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 
-use super::answer::{Answer, Outcome, Refusal};
-use super::api::{self, Asked};
-use super::auth::Visitor;
+use super::api::{self, ApiRequest};
+use super::auth::ConnectionInfo;
 use super::body::Payload;
 use super::console::console;
 use super::query::Query;
-use super::site::Site;
+use super::response::{HttpError, HttpResponse, HttpResult};
+use super::state::HttpState;
 use super::{auth, health};
 
 /// What no browser is to do with an answer, whatever it holds.
-fn precautions() -> [(HeaderName, &'static str); 6] {
+fn security_headers() -> [(HeaderName, &'static str); 6] {
     let same_origin = HeaderName::from_static("cross-origin-resource-policy");
     [
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -34,7 +34,7 @@ fn precautions() -> [(HeaderName, &'static str); 6] {
 
 /// What there is, by what a path begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Route {
     Alive,
     Ready,
     Metrics,
@@ -47,19 +47,19 @@ enum Place {
     Changes,
 }
 
-impl Place {
-    fn of(path: &str) -> Option<Place> {
+impl Route {
+    fn of(path: &str) -> Option<Route> {
         Some(match path {
-            "/healthz" => Place::Alive,
-            "/readyz" => Place::Ready,
-            "/" => Place::Console,
-            "/metrics" => Place::Metrics,
-            "/v1/openapi.json" => Place::OpenApi,
-            "/v1/keys" => Place::Keys,
-            "/v1/command" => Place::Command,
-            "/v1/subscribe" => Place::Subscribe,
-            "/v1/changes" => Place::Changes,
-            _ if path.starts_with(api::KEY_PATH) => Place::Key,
+            "/healthz" => Route::Alive,
+            "/readyz" => Route::Ready,
+            "/" => Route::Console,
+            "/metrics" => Route::Metrics,
+            "/v1/openapi.json" => Route::OpenApi,
+            "/v1/keys" => Route::Keys,
+            "/v1/command" => Route::Command,
+            "/v1/subscribe" => Route::Subscribe,
+            "/v1/changes" => Route::Changes,
+            _ if path.starts_with(api::KEY_PATH) => Route::Key,
             _ => return None,
         })
     }
@@ -67,80 +67,89 @@ impl Place {
     /// As a header names them.
     fn methods(self) -> &'static str {
         match self {
-            Place::Key => "GET, HEAD, PUT, DELETE",
-            Place::Command => "POST",
-            Place::Subscribe | Place::Changes => "GET",
+            Route::Key => "GET, HEAD, PUT, DELETE",
+            Route::Command => "POST",
+            Route::Subscribe | Route::Changes => "GET",
             _ => "GET, HEAD",
         }
     }
 
-    fn takes(self, method: &Method) -> bool {
+    fn allows(self, method: &Method) -> bool {
         self.methods().split(", ").any(|one| one == method.as_str())
     }
 }
 
 /// Answers a request, whatever it is.
-pub async fn answer(site: Rc<Site>, visitor: Visitor, request: Request<Incoming>) -> Answer {
+pub async fn handle(
+    state: Rc<HttpState>,
+    connection: ConnectionInfo,
+    request: Request<Incoming>,
+) -> HttpResponse {
     let (parts, body) = request.into_parts();
     let is_head = parts.method == Method::HEAD;
-    let mut answer = route(&site, visitor, parts, body)
+    let mut response = route(&state, connection, parts, body)
         .await
-        .unwrap_or_else(Refusal::answer);
-    for (name, value) in precautions() {
+        .unwrap_or_else(HttpError::into_response);
+    for (name, value) in security_headers() {
         let value = HeaderValue::from_static(value);
-        answer.headers_mut().entry(name).or_insert(value);
+        response.headers_mut().entry(name).or_insert(value);
     }
-    if is_head && !answer.headers().contains_key(header::CONTENT_LENGTH) {
-        let length = hyper::body::Body::size_hint(answer.body())
+    if is_head && !response.headers().contains_key(header::CONTENT_LENGTH) {
+        let length = hyper::body::Body::size_hint(response.body())
             .exact()
             .unwrap_or(0);
-        answer
+        response
             .headers_mut()
             .insert(header::CONTENT_LENGTH, length.into());
-        *answer.body_mut() = Payload::from("");
+        *response.body_mut() = Payload::from("");
     }
-    answer
+    response
 }
 
-async fn route(site: &Site, visitor: Visitor, parts: Parts, body: Incoming) -> Outcome {
+async fn route(
+    state: &HttpState,
+    connection: ConnectionInfo,
+    parts: Parts,
+    body: Incoming,
+) -> HttpResult {
     let path = parts.uri.path();
-    let Some(place) = Place::of(path) else {
-        return Err(Refusal::new(
+    let Some(endpoint) = Route::of(path) else {
+        return Err(HttpError::new(
             StatusCode::NOT_FOUND,
             format!("not found: {path}"),
         ));
     };
-    if !place.takes(&parts.method) {
-        let text = format!("method not allowed: {path} takes {}", place.methods());
-        let refusal = Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text);
-        return Err(refusal.with(header::ALLOW, place.methods()));
+    if !endpoint.allows(&parts.method) {
+        let text = format!("method not allowed: {path} takes {}", endpoint.methods());
+        let error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, text);
+        return Err(error.with_header(header::ALLOW, endpoint.methods()));
     }
-    let query = Query::read(parts.uri.query())?;
-    if matches!(place, Place::Alive | Place::Ready) {
-        auth::check_origin(visitor, &parts)?;
-        return match place {
-            Place::Alive => query.finish().map(|()| health::alive(site)),
-            _ => health::ready(site, query).await,
+    let query = Query::parse(parts.uri.query())?;
+    if matches!(endpoint, Route::Alive | Route::Ready) {
+        auth::check_origin(connection, &parts)?;
+        return match endpoint {
+            Route::Alive => query.finish().map(|()| health::alive(state)),
+            _ => health::ready(state, query).await,
         };
     }
-    let claim = auth::look_at(site, visitor, &parts)?;
-    let asked = Asked {
-        site,
-        claim,
+    let identity = auth::check_request(state, connection, &parts)?;
+    let request = ApiRequest {
+        state,
+        identity,
         query,
         parts,
         body,
     };
-    match place {
-        Place::Alive | Place::Ready => unreachable!("answered above"),
-        Place::Metrics => api::metrics(asked).await,
-        Place::Console => console(asked).await,
-        Place::OpenApi => api::openapi(asked).await,
-        Place::Keys => api::keys(asked).await,
-        Place::Key => api::key(asked).await,
-        Place::Command => api::command(asked).await,
-        Place::Subscribe => api::subscribe(asked).await,
-        Place::Changes => api::changes(asked).await,
+    match endpoint {
+        Route::Alive | Route::Ready => unreachable!("answered above"),
+        Route::Metrics => api::metrics(request).await,
+        Route::Console => console(request).await,
+        Route::OpenApi => api::openapi(request).await,
+        Route::Keys => api::keys(request).await,
+        Route::Key => api::key(request).await,
+        Route::Command => api::command(request).await,
+        Route::Subscribe => api::subscribe(request).await,
+        Route::Changes => api::changes(request).await,
     }
 }
 
@@ -149,16 +158,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_described_is_there() {
+    fn every_openapi_operation_has_a_route() {
         let described: serde_json::Value = serde_json::from_str(api::OPENAPI).unwrap();
         let paths = described["paths"].as_object().unwrap();
         assert!(paths.contains_key("/v1/keys/{key}"));
         for (path, operations) in paths {
-            let place = Place::of(path).unwrap_or_else(|| panic!("nothing is at {path}"));
+            let endpoint = Route::of(path).unwrap_or_else(|| panic!("nothing is at {path}"));
             let methods = operations.as_object().unwrap().keys();
             for method in methods.filter(|name| *name != "parameters") {
                 let method = method.to_uppercase().parse().unwrap();
-                assert!(place.takes(&method), "{method} {path}");
+                assert!(endpoint.allows(&method), "{method} {path}");
             }
         }
     }

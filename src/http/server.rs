@@ -24,19 +24,19 @@ use tokio_rustls::TlsAcceptor;
 use crate::config::Config;
 use crate::embed::Node;
 use crate::error::{Fatal, advice};
-use crate::rt::socket::set_patience;
-use crate::rt::{descriptor_budget, stand_back};
+use crate::rt::socket::set_timeout;
+use crate::rt::{descriptor_budget, lower_priority};
 use crate::tls::Settings;
 
-use super::auth::Visitor;
-use super::connections::{ConnectionTable, Place};
-use super::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADER_S, HTTP_SILENCE_S};
+use super::auth::ConnectionInfo;
+use super::connections::{ConnectionEntry, ConnectionTable};
+use super::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADER_TIMEOUT_S, HTTP_TCP_TIMEOUT_S};
 use super::listening::listen;
-use super::routes::answer;
-use super::site::{Site, names_of};
+use super::routes::handle;
+use super::state::{HttpState, host_names};
 
 /// How often the files of the certificate are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Where a node speaks HTTP, before it does.
 pub struct Server {
@@ -62,7 +62,7 @@ impl Server {
         Ok(Some(Server {
             listeners: listen(config.http_bind(), port)?,
             certificate,
-            names: names_of(config),
+            names: host_names(config),
         }))
     }
 
@@ -85,7 +85,7 @@ impl Server {
             listener.set_nonblocking(true).map_err(failed)?;
         }
         let run = move || {
-            stand_back();
+            lower_priority();
             LocalSet::new().block_on(&runtime, self.run(node));
         };
         let thread = std::thread::Builder::new().name("http".into());
@@ -94,14 +94,14 @@ impl Server {
 
     async fn run(self, node: Node) {
         let ended = node.ended();
-        let site = Rc::new(Site::new(node, self.names));
+        let state = Rc::new(HttpState::new(node, self.names));
         let certificate = self.certificate.map(|one| Rc::new(RefCell::new(one)));
         let connections = ConnectionTable::new(descriptor_budget().http_connections());
         for listener in self.listeners {
             match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => {
-                    let (site, certificate) = (site.clone(), certificate.clone());
-                    spawn_local(accept(listener, site, certificate, connections.clone()));
+                    let (state, certificate) = (state.clone(), certificate.clone());
+                    spawn_local(accept(listener, state, certificate, connections.clone()));
                 }
                 Err(error) => tracing::error!("HTTP: {error}"),
             }
@@ -114,19 +114,19 @@ impl Server {
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses = self.listeners.iter().flat_map(|one| one.local_addr());
-        let shown: Vec<String> = addresses.map(|address| address.to_string()).collect();
+        let texts: Vec<String> = addresses.map(|address| address.to_string()).collect();
         let secured = if self.certificate.is_some() {
             " (TLS)"
         } else {
             ""
         };
-        write!(f, "{}{secured}", shown.join(", "))
+        write!(f, "{}{secured}", texts.join(", "))
     }
 }
 
 async fn accept(
     listener: tokio::net::TcpListener,
-    site: Rc<Site>,
+    state: Rc<HttpState>,
     certificate: Option<Rc<RefCell<Certificate>>>,
     connections: Rc<ConnectionTable>,
 ) {
@@ -144,15 +144,15 @@ async fn accept(
                 continue;
             }
         };
-        if !descriptor_budget().leaves(socket.as_raw_fd(), 0) {
+        if !descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
             continue;
         }
-        let (end, registration) = AbortHandle::new_pair();
+        let (abort, registration) = AbortHandle::new_pair();
         // One too many is closed.
-        if let Some(place) = connections.take(end) {
-            let server = certificate.as_ref().map(|one| one.borrow_mut().present());
-            let greeted = greet(socket, address, server, site.clone(), place);
-            spawn_local(Abortable::new(greeted, registration));
+        if let Some(entry) = connections.admit(abort) {
+            let server = certificate.as_ref().map(|one| one.borrow_mut().current());
+            let task = handle_connection(socket, address, server, state.clone(), entry);
+            spawn_local(Abortable::new(task, registration));
             // The connection that made room closes its socket only when its task runs.
             tokio::task::yield_now().await;
         }
@@ -160,52 +160,52 @@ async fn accept(
 }
 
 /// One connection, from its handshake to its end.
-async fn greet(
+async fn handle_connection(
     socket: TcpStream,
     address: SocketAddr,
     server: Option<Arc<ServerConfig>>,
-    site: Rc<Site>,
-    place: Rc<Place>,
+    state: Rc<HttpState>,
+    entry: Rc<ConnectionEntry>,
 ) {
     // A client that is gone already makes these fail: reading will tell.
     let _ = socket.set_nodelay(true);
-    let _ = set_patience(&socket, Duration::from_secs(HTTP_SILENCE_S));
-    let visitor = Visitor {
+    let _ = set_timeout(&socket, Duration::from_secs(HTTP_TCP_TIMEOUT_S));
+    let connection = ConnectionInfo {
         address,
-        is_secured: server.is_some(),
+        is_tls: server.is_some(),
     };
     let Some(server) = server else {
-        return speak(socket, visitor, site, place).await;
+        return serve_http(socket, connection, state, entry).await;
     };
     let handshake = TlsAcceptor::from(server).accept(socket);
-    match timeout(Duration::from_secs(HTTP_HEADER_S), handshake).await {
-        Ok(Ok(stream)) => speak(stream, visitor, site, place).await,
+    match timeout(Duration::from_secs(HTTP_HEADER_TIMEOUT_S), handshake).await {
+        Ok(Ok(stream)) => serve_http(stream, connection, state, entry).await,
         Ok(Err(error)) => tracing::debug!("HTTP: the TLS handshake of {address} failed: {error}"),
         Err(_) => {}
     }
 }
 
-async fn speak(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    visitor: Visitor,
-    site: Rc<Site>,
-    place: Rc<Place>,
+    connection: ConnectionInfo,
+    state: Rc<HttpState>,
+    entry: Rc<ConnectionEntry>,
 ) {
     let service = service_fn(|request| {
-        let (site, asking) = (site.clone(), place.ask());
+        let (state, guard) = (state.clone(), entry.start_request());
         async move {
-            let answer = answer(site, visitor, request).await;
-            Ok::<_, Infallible>(answer.map(|payload| payload.answering(asking)))
+            let response = handle(state, connection, request).await;
+            Ok::<_, Infallible>(response.map(|payload| payload.with_guard(guard)))
         }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(Duration::from_secs(HTTP_HEADER_S))
+        .header_read_timeout(Duration::from_secs(HTTP_HEADER_TIMEOUT_S))
         .max_buf_size(HTTP_HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
-        tracing::debug!("HTTP: {}: {error}", visitor.address);
+        tracing::debug!("HTTP: {}: {error}", connection.address);
     }
 }
 
@@ -213,32 +213,34 @@ async fn speak(
 struct Certificate {
     settings: Settings,
     server: Arc<ServerConfig>,
-    changed: [Option<SystemTime>; 2],
-    looked: Instant,
+    modified: [Option<SystemTime>; 2],
+    last_poll: Instant,
 }
 
 impl Certificate {
     fn read(config: &Config) -> Result<Certificate, String> {
         let settings = Settings::of(config).without_client_certificates();
         Ok(Certificate {
-            changed: settings.changed(),
+            modified: settings.modified_times(),
             server: server(&settings)?,
             settings,
-            looked: Instant::now(),
+            last_poll: Instant::now(),
         })
     }
 
     /// The one for whoever comes now.
-    fn present(&mut self) -> Arc<ServerConfig> {
-        if self.looked.elapsed() > LOOK_EVERY {
-            self.looked = Instant::now();
-            let changed = self.settings.changed();
-            if changed != self.changed {
-                self.changed = changed;
+    fn current(&mut self) -> Arc<ServerConfig> {
+        if self.last_poll.elapsed() > CERTIFICATE_POLL_INTERVAL {
+            self.last_poll = Instant::now();
+            let changed = self.settings.modified_times();
+            if changed != self.modified {
+                self.modified = changed;
                 match server(&self.settings) {
                     Ok(server) => self.server = server,
-                    Err(why) => {
-                        tracing::error!("HTTPS reload failed; keeping the old certificate: {why}")
+                    Err(reason) => {
+                        tracing::error!(
+                            "HTTPS reload failed; keeping the old certificate: {reason}"
+                        )
                     }
                 }
             }

@@ -12,14 +12,14 @@ use crate::acl::{DEFAULT, Password, Permission, User};
 use crate::embed::{Call, Error, Reply, Session};
 use crate::session::TOOL_NAME;
 
-use super::answer::Refusal;
-use super::auth::{Claim, Credentials};
-use super::query::Manner;
-use super::site::Site;
+use super::auth::{ClaimedIdentity, Credentials};
+use super::query::RequestOptions;
+use super::response::HttpError;
+use super::state::HttpState;
 
 /// A user with a session.
 pub struct HttpSession<'s> {
-    site: &'s Site,
+    state: &'s HttpState,
     session: Session,
     address: SocketAddr,
     /// His name and password; `None`: he is the default user, who may have to say one.
@@ -29,72 +29,72 @@ pub struct HttpSession<'s> {
 /// A command as a part of a transaction.
 pub enum Step<'a> {
     /// What the guest asks for, if he may.
-    His(Vec<&'a [u8]>),
+    User(Vec<&'a [u8]>),
     /// What belongs to the answer, whatever he may.
-    Ours(Vec<&'a [u8]>),
+    Internal(Vec<&'a [u8]>),
 }
 
 impl<'s> HttpSession<'s> {
     /// # Errors
     /// The credentials are wrong, or the user may not choose this database or these levels.
-    pub async fn enter(
-        site: &'s Site,
-        claim: Claim,
-        manner: Manner,
-    ) -> Result<HttpSession<'s>, Refusal> {
-        let address = claim.address;
-        let mut session = site.node.session().of_guest(&address.to_string());
-        if let Some(level) = manner.consistency {
+    pub async fn open(
+        state: &'s HttpState,
+        identity: ClaimedIdentity,
+        options: RequestOptions,
+    ) -> Result<HttpSession<'s>, HttpError> {
+        let address = identity.address;
+        let mut session = state.node.session().of_guest(&address.to_string());
+        if let Some(level) = options.consistency {
             session = session.at(level);
         }
-        if let Some(level) = manner.durability {
+        if let Some(level) = options.durability {
             session = session.with(level);
         }
-        let login = match claim.credentials {
+        let login = match identity.credentials {
             Some(Credentials::Basic(name, password)) => Some([name, password]),
             Some(Credentials::Token(token)) => {
-                Some([owner_by(site, &session, &token).await?, token])
+                Some([resolve_token(state, &session, &token).await?, token])
             }
-            None if claim.is_here => None,
+            None if identity.is_local => None,
             None => {
-                return Err(unknown(
+                return Err(no_auth(
                     "remote clients must authenticate as a user with a password",
                 ));
             }
         };
         if let Some([name, password]) = &login {
             session.execute([b"AUTH", &name[..], password]).await?;
-            let users = site.node.users();
+            let users = state.node.users();
             // One who is not known here yet may be of that kind.
-            let needs_none = users.get(name).is_none_or(|user| user.takes_any());
-            if needs_none && !claim.is_here {
-                return Err(unknown(
+            let is_nopass = users.get(name).is_none_or(|user| user.takes_any());
+            if is_nopass && !identity.is_local {
+                return Err(no_auth(
                     "this user has no password, which remote clients need",
                 ));
             }
         }
         let session = HttpSession {
-            site,
+            state,
             session,
             address,
             login,
         };
-        if let Some(level) = manner.consistency {
+        if let Some(level) = options.consistency {
             session
                 .check_level("CONSISTENCY", &level.to_string())
                 .await?;
         }
-        if let Some(level) = manner.durability {
+        if let Some(level) = options.durability {
             session.check_level("DURABILITY", level.name()).await?;
         }
-        if manner.db != 0 {
-            session.ask(&["SELECT", &manner.db.to_string()]).await?;
+        if options.db != 0 {
+            session.call(&["SELECT", &options.db.to_string()]).await?;
         }
         Ok(session)
     }
 
     /// Checks that the user could choose this level over RESP: by `WITH`, or by the subcommand `kind` of `CLIENT`.
-    async fn check_level(&self, kind: &str, level: &str) -> Result<(), Refusal> {
+    async fn check_level(&self, kind: &str, level: &str) -> Result<(), HttpError> {
         let words = || {
             std::iter::once(kind)
                 .chain(level.split(' '))
@@ -121,7 +121,7 @@ impl<'s> HttpSession<'s> {
 
     /// # Errors
     /// He would have to say a password.
-    pub async fn is_known(&self) -> Result<(), Refusal> {
+    pub async fn check_authenticated(&self) -> Result<(), HttpError> {
         match self.session.execute(["PING"]).await {
             Err(error) if error.text().starts_with("NOAUTH") => Err(error.into()),
             // He may be somebody who may not even do that.
@@ -139,41 +139,42 @@ impl<'s> HttpSession<'s> {
     }
 
     /// Carries out a command of his.
-    pub fn ask<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+    pub fn call<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
         self.session.execute(args)
     }
 
     /// Carries out a command for his sake, whatever he may.
-    pub fn ask_freely<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+    pub fn call_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
         self.session.execute_freely(args)
     }
 
     /// Carries out commands, each behind the one before. Answers what each was answered.
-    pub async fn ask_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
-        join_all(commands.iter().map(|command| self.ask(command))).await
+    pub async fn call_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
+        join_all(commands.iter().map(|command| self.call(command))).await
     }
 
     /// Carries out all steps at one point in time: a reply for each.
     ///
     /// # Errors
     /// He may not do one of them, or one is wrong: nothing was done.
-    pub async fn together(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, Refusal> {
+    pub async fn transaction(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, HttpError> {
         self.queue(steps).await?;
-        let replies = self.execute().await?;
-        replies.ok_or_else(|| Refusal::of_text("TRYAGAIN the transaction was aborted".into()))
+        let replies = self.exec().await?;
+        replies
+            .ok_or_else(|| HttpError::from_message("TRYAGAIN the transaction was aborted".into()))
     }
 
     /// Begins a transaction and queues these steps.
     ///
     /// # Errors
-    /// As of [`HttpSession::together`].
-    pub async fn queue(&self, steps: &[Step<'_>]) -> Result<(), Refusal> {
+    /// As of [`HttpSession::transaction`].
+    pub async fn queue(&self, steps: &[Step<'_>]) -> Result<(), HttpError> {
         let steps = steps.iter().map(|step| match step {
-            Step::His(args) => self.ask(args),
-            Step::Ours(args) => self.ask_freely(args),
+            Step::User(args) => self.call(args),
+            Step::Internal(args) => self.call_without_acl(args),
         });
-        let begun = std::iter::once(self.ask_freely(&["MULTI"]));
-        let queued = join_all(begun.chain(steps)).await;
+        let multi = std::iter::once(self.call_without_acl(&["MULTI"]));
+        let queued = join_all(multi.chain(steps)).await;
         queued.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(())
     }
@@ -182,22 +183,22 @@ impl<'s> HttpSession<'s> {
     ///
     /// # Errors
     /// It was not done, or nobody knows.
-    pub async fn execute(&self) -> Result<Option<Vec<Reply>>, Refusal> {
-        match self.ask_freely(&["EXEC"]).await? {
+    pub async fn exec(&self) -> Result<Option<Vec<Reply>>, HttpError> {
+        match self.call_without_acl(&["EXEC"]).await? {
             Reply::Array(replies) => Ok(Some(replies)),
             _ => Ok(None),
         }
     }
 
     /// Whether he may do anything with this key, and so know of it.
-    pub fn may_see(&self) -> impl Fn(&[u8]) -> bool + use<> {
-        let user = self.site.node.users().get(self.user_name()).cloned();
-        move |key| user.as_ref().is_some_and(|user| sees(user, key))
+    pub fn key_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let user = self.state.node.users().get(self.user_name()).cloned();
+        move |key| user.as_ref().is_some_and(|user| may_access(user, key))
     }
 
     /// Tells who he is at any later time; `None`: he may not come in any more.
-    pub fn who(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
-        let (name, node) = (self.user_name().to_vec(), self.site.node.clone());
+    pub fn user_lookup(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
+        let (name, node) = (self.user_name().to_vec(), self.state.node.clone());
         move || {
             let user = node.users().get(&name).cloned();
             user.filter(|user| user.is_on())
@@ -209,8 +210,8 @@ impl<'s> HttpSession<'s> {
     /// # Errors
     /// The process has no descriptors left outside the node's reserve.
     pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
-        let socket = self.site.node.connect(&self.address.ip().to_string())?;
-        if !crate::rt::descriptor_budget().leaves(socket.as_raw_fd(), 0) {
+        let socket = self.state.node.connect(&self.address.ip().to_string())?;
+        if !crate::rt::descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }
         let login = self
@@ -227,43 +228,47 @@ impl<'s> HttpSession<'s> {
     }
 
     /// How many replies come before those to the commands of [`HttpSession::connect`].
-    pub fn greetings(&self) -> usize {
+    pub fn auth_reply_count(&self) -> usize {
         usize::from(self.login.is_some())
     }
 }
 
 /// Whether a user may do anything with this key.
-pub fn sees(user: &User, key: &[u8]) -> bool {
+pub fn may_access(user: &User, key: &[u8]) -> bool {
     let selectors = user.selectors().iter();
     let mut kinds = selectors.flat_map(|one| [(one, Permission::READ), (one, Permission::WRITE)]);
     kinds.any(|(one, permission)| one.may_touch(key, permission))
 }
 
-fn unknown(text: &str) -> Refusal {
-    Refusal::of_text(format!("NOAUTH {text}"))
+fn no_auth(text: &str) -> HttpError {
+    HttpError::from_message(format!("NOAUTH {text}"))
 }
 
 /// Whose password a token is.
 ///
 /// # Errors
 /// Nobody's, or of several users. The engine says so, and takes its time for it.
-async fn owner_by(site: &Site, session: &Session, token: &[u8]) -> Result<Vec<u8>, Refusal> {
-    if let Some(name) = owner(site, token) {
+async fn resolve_token(
+    state: &HttpState,
+    session: &Session,
+    token: &[u8],
+) -> Result<Vec<u8>, HttpError> {
+    if let Some(name) = token_owner(state, token) {
         return Ok(name);
     }
-    let nobody = session.execute([b"AUTH", &b""[..], token]).await;
+    let auth_result = session.execute([b"AUTH", &b""[..], token]).await;
     // Meanwhile a user who is new is known here as well.
-    match (owner(site, token), nobody) {
+    match (token_owner(state, token), auth_result) {
         (Some(name), _) => Ok(name),
         (None, Err(error)) => Err(error.into()),
-        (None, Ok(_)) => Err(unknown("the token matches no user's password")),
+        (None, Ok(_)) => Err(no_auth("the token matches no user's password")),
     }
 }
 
 /// Whose password a token is, where that is certain. O(passwords), each in constant time.
-fn owner(site: &Site, token: &[u8]) -> Option<Vec<u8>> {
+fn token_owner(state: &HttpState, token: &[u8]) -> Option<Vec<u8>> {
     let password = Password::of(token);
-    let users = site.node.users();
+    let users = state.node.users();
     let owners = users
         .iter()
         .filter(|user| !user.takes_any() && user.takes(&password));

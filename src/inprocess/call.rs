@@ -149,7 +149,7 @@ impl Future for Call {
             Stage::New(origin, request) => self.send(origin, request, context.waker()),
             Stage::Refused(error) => Poll::Ready(Err(error)),
             Stage::Sent(origin, pending) => match pending.poll(context.waker()) {
-                Some(answer) => Poll::Ready(answer.and_then(read)),
+                Some(result) => Poll::Ready(result.and_then(parse_reply)),
                 None => {
                     self.stage = Stage::Sent(origin, pending);
                     Poll::Pending
@@ -165,7 +165,7 @@ impl Drop for Call {
         if let Stage::Sent(origin, pending) = &self.stage
             && pending.abandon()
         {
-            origin.queue().forget(origin.session());
+            origin.queue().record_abandoned(origin.session());
         }
     }
 }
@@ -183,14 +183,14 @@ impl fmt::Debug for Call {
 }
 
 /// What the core answered, for the application.
-fn read(bytes: Vec<u8>) -> Result<Reply, Error> {
+fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
     match parse(&bytes) {
         Some(Reply::Error(text)) => Err(Error::from_reply(text)),
         Some(reply) => Ok(reply),
         None => {
-            let shown = bytes[..bytes.len().min(64)].escape_ascii();
+            let preview = bytes[..bytes.len().min(64)].escape_ascii();
             Err(Error::Uncertain(format!(
-                "UNCERTAIN an unreadable reply: {shown}"
+                "UNCERTAIN an unreadable reply: {preview}"
             )))
         }
     }
@@ -201,33 +201,33 @@ pub(crate) struct Pending(Mutex<State>);
 
 enum State {
     /// In line.
-    Waiting(Request, Waker),
+    Queued(Request, Waker),
     /// In its core's hands.
-    Taken(Waker),
+    Dequeued(Waker),
     /// The reply, as the engine encodes it.
-    Answered(Result<Vec<u8>, Error>),
+    Completed(Result<Vec<u8>, Error>),
     /// Nobody waits for it.
-    Gone,
+    Abandoned,
 }
 
 /// A call in its core's hands.
-pub(crate) struct Taken {
+pub(crate) struct DequeuedCall {
     pub request: Request,
     pub call: Arc<Pending>,
 }
 
 impl Pending {
     pub fn new(request: Request, waker: Waker) -> Pending {
-        Pending(Mutex::new(State::Waiting(request, waker)))
+        Pending(Mutex::new(State::Queued(request, waker)))
     }
 
     /// Its core takes it, unless its future was dropped.
-    pub fn take(call: Arc<Pending>) -> Option<Taken> {
+    pub fn take(call: Arc<Pending>) -> Option<DequeuedCall> {
         let request = {
             let mut state = call.0.lock();
-            match std::mem::replace(&mut *state, State::Gone) {
-                State::Waiting(request, waker) => {
-                    *state = State::Taken(waker);
+            match std::mem::replace(&mut *state, State::Abandoned) {
+                State::Queued(request, waker) => {
+                    *state = State::Dequeued(waker);
                     Some(request)
                 }
                 other => {
@@ -236,15 +236,15 @@ impl Pending {
                 }
             }
         };
-        request.map(|request| Taken { request, call })
+        request.map(|request| DequeuedCall { request, call })
     }
 
     /// Resolves its future. The first answer counts.
-    pub fn answer(&self, answer: Result<Vec<u8>, Error>) {
+    pub fn complete(&self, result: Result<Vec<u8>, Error>) {
         let mut state = self.0.lock();
-        if let State::Waiting(_, waker) | State::Taken(waker) = &mut *state {
+        if let State::Queued(_, waker) | State::Dequeued(waker) = &mut *state {
             let waker = std::mem::replace(waker, Waker::noop().clone());
-            let before = std::mem::replace(&mut *state, State::Answered(answer));
+            let before = std::mem::replace(&mut *state, State::Completed(result));
             // A waker may do anything: it is called without the lock.
             drop(state);
             drop(before);
@@ -256,25 +256,27 @@ impl Pending {
     fn poll(&self, waker: &Waker) -> Option<Result<Vec<u8>, Error>> {
         let mut state = self.0.lock();
         match &mut *state {
-            State::Waiting(_, known) | State::Taken(known) => {
-                known.clone_from(waker);
+            State::Queued(_, stored) | State::Dequeued(stored) => {
+                stored.clone_from(waker);
                 None
             }
-            State::Answered(_) | State::Gone => match std::mem::replace(&mut *state, State::Gone) {
-                State::Answered(answer) => Some(answer),
-                _ => None,
-            },
+            State::Completed(_) | State::Abandoned => {
+                match std::mem::replace(&mut *state, State::Abandoned) {
+                    State::Completed(result) => Some(result),
+                    _ => None,
+                }
+            }
         }
     }
 
     /// Nobody waits for it any more. Answers whether it was still in line.
     fn abandon(&self) -> bool {
-        let before = std::mem::replace(&mut *self.0.lock(), State::Gone);
-        matches!(before, State::Waiting(..))
+        let before = std::mem::replace(&mut *self.0.lock(), State::Abandoned);
+        matches!(before, State::Queued(..))
     }
 
     /// Whether nobody waits for it.
-    pub fn is_gone(&self) -> bool {
-        matches!(*self.0.lock(), State::Gone)
+    pub fn is_abandoned(&self) -> bool {
+        matches!(*self.0.lock(), State::Abandoned)
     }
 }

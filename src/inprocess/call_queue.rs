@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use crate::rt::Doorbell;
 use crate::sync::Mutex;
 
-use super::call::{Pending, Taken};
+use super::call::{DequeuedCall, Pending};
 use super::error::Error;
 
 /// Fewer calls than this that nobody waits for any more are left in a line.
-const ABANDONED_KEPT: usize = 64;
+const PURGE_ABANDONED_MIN: usize = 64;
 
 /// One core's lines.
 #[derive(Default)]
@@ -37,7 +37,7 @@ struct Queues {
 struct Fifo {
     calls: VecDeque<Arc<Pending>>,
     /// Those of them whose futures were dropped.
-    gone: usize,
+    abandoned: usize,
 }
 
 #[derive(Default)]
@@ -48,14 +48,14 @@ struct SessionFifo {
 }
 
 /// The core's side while it takes calls.
-pub(crate) trait Taker {
+pub(crate) trait CallSink {
     /// How many calls it has room for: of a session, or standing by themselves.
     fn capacity(&self, session: Option<u64>) -> usize;
 
-    fn take(&mut self, session: Option<u64>, taken: Taken);
+    fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall);
 
     /// The session is no more, and all its calls were taken.
-    fn end(&mut self, session: u64);
+    fn end_session(&mut self, session: u64);
 }
 
 impl CallQueue {
@@ -73,7 +73,7 @@ impl CallQueue {
     }
 
     /// Opens a session. Answers its number.
-    pub fn begin_session(&self) -> u64 {
+    pub fn open_session(&self) -> u64 {
         let mut queues = self.queues.lock();
         let number = queues.session_next;
         queues.session_next += 1;
@@ -126,29 +126,29 @@ impl CallQueue {
     }
 
     /// A call's future was dropped before the call was taken.
-    pub fn forget(&self, session: Option<u64>) {
+    pub fn record_abandoned(&self, session: Option<u64>) {
         let mut queues = self.queues.lock();
         let fifo = match session {
             None => Some(&mut queues.calls),
             Some(number) => queues.sessions.get_mut(&number).map(|one| &mut one.fifo),
         };
         if let Some(fifo) = fifo {
-            fifo.forget();
+            fifo.record_abandoned();
         }
     }
 
-    /// Whether something was put in line since the last [`CallQueue::take`].
+    /// Whether something was put in line since the last [`CallQueue::drain_into`].
     #[inline]
     pub fn has_work(&self) -> bool {
         self.has_work.load(Ordering::Acquire)
     }
 
     /// Gives the core what it has room for. Answers whether something is left.
-    pub fn take(&self, taker: &mut impl Taker) -> bool {
+    pub fn drain_into(&self, sink: &mut impl CallSink) -> bool {
         self.has_work.store(false, Ordering::Release);
         let mut queues = self.queues.lock();
-        let capacity = taker.capacity(None);
-        queues.calls.take(None, capacity, taker);
+        let capacity = sink.capacity(None);
+        queues.calls.drain_into(None, capacity, sink);
         for _ in 0..queues.ready.len() {
             let Some(number) = queues.ready.pop_front() else {
                 break;
@@ -158,13 +158,13 @@ impl CallQueue {
             };
             session
                 .fifo
-                .take(Some(number), taker.capacity(Some(number)), taker);
+                .drain_into(Some(number), sink.capacity(Some(number)), sink);
             session.is_ready = false;
             if !session.fifo.calls.is_empty() {
                 queues.make_ready(number);
             } else if session.ended {
                 queues.sessions.remove(&number);
-                taker.end(number);
+                sink.end_session(number);
             }
         }
         !queues.calls.calls.is_empty() || !queues.ready.is_empty()
@@ -181,7 +181,7 @@ impl CallQueue {
         // A waker may do anything: it is called without the lock.
         drop(queues);
         for call in refused {
-            call.answer(Err(Error::stopped()));
+            call.complete(Err(Error::stopped()));
         }
     }
 
@@ -204,27 +204,27 @@ impl Queues {
 }
 
 impl Fifo {
-    fn take(&mut self, session: Option<u64>, capacity: usize, taker: &mut impl Taker) {
-        let mut taken = 0;
-        while taken < capacity
+    fn drain_into(&mut self, session: Option<u64>, capacity: usize, sink: &mut impl CallSink) {
+        let mut dequeued = 0;
+        while dequeued < capacity
             && let Some(call) = self.calls.pop_front()
         {
             match Pending::take(call) {
                 Some(call) => {
-                    taken += 1;
-                    taker.take(session, call);
+                    dequeued += 1;
+                    sink.accept(session, call);
                 }
-                None => self.gone = self.gone.saturating_sub(1),
+                None => self.abandoned = self.abandoned.saturating_sub(1),
             }
         }
     }
 
     /// Lets go of what nobody waits for once that is half of the line: a move for each call.
-    fn forget(&mut self) {
-        self.gone += 1;
-        if self.gone >= ABANDONED_KEPT && self.gone * 2 >= self.calls.len() {
-            self.calls.retain(|call| !call.is_gone());
-            self.gone = 0;
+    fn record_abandoned(&mut self) {
+        self.abandoned += 1;
+        if self.abandoned >= PURGE_ABANDONED_MIN && self.abandoned * 2 >= self.calls.len() {
+            self.calls.retain(|call| !call.is_abandoned());
+            self.abandoned = 0;
         }
     }
 }

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use crate::client::{Client, ClientView, Clients, Flow, Wait};
 use crate::config::{Config, Name};
 use crate::limits::{
-    CALLS_TAKEN_PER_TURN_MAX, CALLS_UNDER_WAY_MAX, SESSION_CALLS_TAKEN_MAX, SESSIONS_MAX,
+    CALLS_IN_FLIGHT_MAX, CALLS_PER_ITERATION_MAX, SESSION_CALLS_DEQUEUED_MAX, SESSIONS_MAX,
 };
 use crate::metrics::Counters;
 use crate::node::{Engine, Front, Resolved};
 use crate::resp::{Protocol, reply_bytes};
 use crate::rt::Ring;
-use crate::server::Everywhere;
+use crate::server::SharedClients;
 use crate::session::{Login, Session};
 
-use super::call::{Pending, Taken};
-use super::call_queue::{CallQueue, Taker};
+use super::call::{DequeuedCall, Pending};
+use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
 
 /// Set in the client ids of calls. Those of connections are below 2^56.
@@ -30,13 +30,13 @@ const INDEX_BITS: u32 = 24;
 /// One core's slots.
 pub(crate) struct CallSlots {
     queue: Arc<CallQueue>,
-    everywhere: Everywhere,
+    shared: SharedClients,
     slots: Vec<CallSlot>,
     free: Vec<u32>,
     /// Slots of sessions, by the sessions' numbers.
     sessions: HashMap<u64, u64>,
     /// Calls that stand by themselves and were not dispatched yet.
-    standalone: VecDeque<Taken>,
+    standalone: VecDeque<DequeuedCall>,
     /// The slot of the first of them, while an answer from other cores or nodes is on its way there.
     standalone_slot: Option<u64>,
     /// Such calls under way.
@@ -46,9 +46,9 @@ pub(crate) struct CallSlots {
     /// Slots that were written to.
     dirty: Vec<u64>,
     /// What calls waited for that nobody wants any more.
-    gone: Vec<Wait>,
+    cancelled_waits: Vec<Wait>,
     /// Something was left in the queue for want of room.
-    left: bool,
+    has_backlog: bool,
     open: bool,
     closing: bool,
     /// Nobody is waited for any more.
@@ -59,34 +59,34 @@ pub(crate) struct CallSlots {
 struct CallSlot {
     client: Client,
     generation: u32,
-    is_taken: bool,
+    is_used: bool,
     /// The session that has it; `None`: a call that stands by itself.
     session: Option<u64>,
     /// Its calls that were not dispatched yet, and those that await their replies.
-    waiting: VecDeque<Taken>,
+    waiting: VecDeque<DequeuedCall>,
     in_flight: VecDeque<Arc<Pending>>,
     /// Nobody has its session any more.
     ended: bool,
     /// It was closed by `CLIENT KILL`.
     killed: bool,
     /// Its call waits for a key, and is to be given up.
-    gives_up: bool,
+    is_cancelling: bool,
     dirty: bool,
 }
 
 impl CallSlot {
     /// Whether a core that stops need not wait for it.
-    fn is_through(&self) -> bool {
-        self.in_flight.is_empty() || self.client.is_pausing
+    fn is_drained(&self) -> bool {
+        self.in_flight.is_empty() || self.client.awaits_replicas
     }
 }
 
 impl CallSlots {
-    /// Those of one core. `everywhere` is what all cores count together.
-    pub fn new(queue: Arc<CallQueue>, everywhere: Everywhere) -> CallSlots {
+    /// Those of one core. `shared` is what all cores count together.
+    pub fn new(queue: Arc<CallQueue>, shared: SharedClients) -> CallSlots {
         CallSlots {
             queue,
-            everywhere,
+            shared,
             slots: Vec::new(),
             free: Vec::new(),
             sessions: HashMap::new(),
@@ -95,8 +95,8 @@ impl CallSlots {
             in_flight: 0,
             waiting: Vec::new(),
             dirty: Vec::new(),
-            gone: Vec::new(),
-            left: false,
+            cancelled_waits: Vec::new(),
+            has_backlog: false,
             open: false,
             closing: false,
             abandoned: false,
@@ -106,7 +106,7 @@ impl CallSlots {
     #[inline]
     fn get(&mut self, id: u64) -> Option<&mut CallSlot> {
         let slot = self.slots.get_mut(index_of(id))?;
-        (slot.is_taken && id == id_of(index_of(id), slot.generation)).then_some(slot)
+        (slot.is_used && id == id_of(index_of(id), slot.generation)).then_some(slot)
     }
 
     /// Gives a slot.
@@ -116,14 +116,14 @@ impl CallSlots {
             self.slots.len() as u32 - 1
         });
         let slot = &mut self.slots[index as usize];
-        (slot.is_taken, slot.session, slot.client.written) = (true, session, 0);
+        (slot.is_used, slot.session, slot.client.written) = (true, session, 0);
         slot.client.forwarding.written.clear();
         slot.client.session = Session {
             // A call that stands by itself is no client that anybody could name.
-            id: session.map_or(0, |_| self.everywhere.next_client()),
+            id: session.map_or(0, |_| self.shared.next_client_id()),
             login: match proxied {
                 Some(_) => Login::default(),
-                None => Login::own(),
+                None => Login::internal(),
             },
             protocol: Protocol::Resp3,
             address: match (session, proxied) {
@@ -139,7 +139,7 @@ impl CallSlots {
     }
 
     /// Takes a slot back. Replies that still come for it find nobody.
-    fn clear(&mut self, id: u64) {
+    fn release(&mut self, id: u64) {
         let Some(slot) = self.get(id) else {
             return;
         };
@@ -149,7 +149,7 @@ impl CallSlots {
         let is_clean = slot.session.is_none() && slot.client.is_idle() && !slot.dirty;
         if is_clean {
             slot.client.out.clear();
-            slot.is_taken = false;
+            slot.is_used = false;
             slot.generation = generation;
         } else {
             *slot = CallSlot {
@@ -171,15 +171,20 @@ impl CallSlots {
     }
 
     /// Hands a call to the engine. Gives it back where it has to come again.
-    fn dispatch(&mut self, id: u64, taken: Taken, engine: &mut Engine) -> Option<Taken> {
+    fn dispatch(
+        &mut self,
+        id: u64,
+        dequeued: DequeuedCall,
+        engine: &mut Engine,
+    ) -> Option<DequeuedCall> {
         let now_ms = engine.now_ms();
         let slot = self.get(id)?;
         if slot.killed {
             let text = "ERR the session was ended by CLIENT KILL";
-            taken.call.answer(Err(Error::Command(text.into())));
+            dequeued.call.complete(Err(Error::Command(text.into())));
             return None;
         }
-        let request = &taken.request;
+        let request = &dequeued.request;
         let session = &mut slot.client.session;
         session.last_active_ms = now_ms;
         let (consistency, durability) = (session.consistency, session.durability);
@@ -187,10 +192,10 @@ impl CallSlots {
         session.durability = request.durability.or(durability);
         slot.client.is_postponed = false;
         let proxied = request
-            .is_own
-            .then(|| std::mem::replace(&mut slot.client.session.login, Login::own()));
+            .bypasses_acl
+            .then(|| std::mem::replace(&mut slot.client.session.login, Login::internal()));
         let resolved = match request.internal {
-            Some(spec) => Resolved::of(spec),
+            Some(spec) => Resolved::internal(spec),
             None => engine.resolve(&slot.client, request.args()),
         };
         let flow = engine.dispatch(&mut slot.client, id, &resolved, request.args());
@@ -205,9 +210,9 @@ impl CallSlots {
             slot.client.session.durability = durability;
         }
         if flow == Flow::Wait {
-            return Some(taken);
+            return Some(dequeued);
         }
-        slot.in_flight.push_back(taken.call);
+        slot.in_flight.push_back(dequeued.call);
         self.mark_dirty(id);
         None
     }
@@ -215,15 +220,18 @@ impl CallSlots {
     /// Dispatches calls that stand by themselves, in order. Answers whether there were any.
     fn run_standalone(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
-        while let Some(taken) = self.standalone.pop_front() {
-            let kept = self.standalone_slot.take();
-            let id = kept.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
-            if let Some(taken) = self.dispatch(id, taken, engine) {
-                match self.get(id).is_some_and(|slot| slot.client.has_census()) {
+        while let Some(dequeued) = self.standalone.pop_front() {
+            let reserved = self.standalone_slot.take();
+            let id = reserved.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
+            if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
+                match self
+                    .get(id)
+                    .is_some_and(|slot| slot.client.has_subscriber_counts())
+                {
                     true => self.standalone_slot = Some(id),
-                    false => self.clear(id),
+                    false => self.release(id),
                 }
-                self.standalone.push_front(taken);
+                self.standalone.push_front(dequeued);
                 break;
             }
             self.in_flight += 1;
@@ -236,10 +244,10 @@ impl CallSlots {
     fn run_sessions(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         for id in std::mem::take(&mut self.waiting) {
-            while let Some(taken) = self.get(id).and_then(|slot| slot.waiting.pop_front()) {
-                if let Some(taken) = self.dispatch(id, taken, engine) {
+            while let Some(dequeued) = self.get(id).and_then(|slot| slot.waiting.pop_front()) {
+                if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
                     if let Some(slot) = self.get(id) {
-                        slot.waiting.push_front(taken);
+                        slot.waiting.push_front(dequeued);
                     }
                     self.waiting.push(id);
                     break;
@@ -251,7 +259,7 @@ impl CallSlots {
     }
 
     /// Gives a slot's replies to its calls, and takes it back where it is not needed any more.
-    fn settle(&mut self, id: u64) {
+    fn deliver_replies(&mut self, id: u64) {
         let is_queued = self.standalone_slot == Some(id);
         let Some(slot) = self.get(id) else {
             return;
@@ -263,65 +271,71 @@ impl CallSlots {
             && let Some(call) = slot.in_flight.pop_front()
         {
             if length == out.len() {
-                call.answer(Ok(std::mem::take(&mut out)));
+                call.complete(Ok(std::mem::take(&mut out)));
             } else {
-                call.answer(Ok(out[at..at + length].to_vec()));
+                call.complete(Ok(out[at..at + length].to_vec()));
                 at += length;
             }
         }
         out.drain(..at);
         slot.client.out = out;
-        if slot.client.is_idle() && (slot.gives_up || slot.killed) {
+        if slot.client.is_idle() && (slot.is_cancelling || slot.killed) {
             for call in slot.in_flight.drain(..) {
-                call.answer(Err(Error::stopped()));
+                call.complete(Err(Error::stopped()));
             }
         }
         match slot.session {
             None if slot.in_flight.is_empty() && !is_queued => {
                 self.in_flight -= 1;
-                self.clear(id);
+                self.release(id);
             }
-            Some(_) if slot.ended && slot.is_through() && slot.waiting.is_empty() => {
-                self.clear(id);
+            Some(_) if slot.ended && slot.is_drained() && slot.waiting.is_empty() => {
+                self.release(id);
             }
             _ => {}
         }
     }
 
     /// Lets go of calls that may never be answered (`WAIT`, `BLPOP`) and that nobody waits for.
-    fn forget_pausing(&mut self) {
+    fn cancel_abandoned(&mut self) {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
             let wait = slot.client.blocking.wait();
-            if !slot.is_taken || !(slot.client.is_pausing || wait.is_some()) {
+            if !slot.is_used || !(slot.client.awaits_replicas || wait.is_some()) {
                 continue;
             }
-            let gone = match slot.session {
-                None => slot.in_flight.iter().all(|call| call.is_gone()),
-                Some(_) => slot.ended && slot.waiting.iter().all(|taken| taken.call.is_gone()),
+            let is_abandoned = match slot.session {
+                None => slot.in_flight.iter().all(|call| call.is_abandoned()),
+                Some(_) => {
+                    slot.ended
+                        && slot
+                            .waiting
+                            .iter()
+                            .all(|dequeued| dequeued.call.is_abandoned())
+                }
             };
-            if wait.is_some() && (gone || self.closing) {
-                slot.gives_up = true;
-                self.gone.extend(slot.client.blocking.leave());
-            } else if gone {
+            if wait.is_some() && (is_abandoned || self.closing) {
+                slot.is_cancelling = true;
+                self.cancelled_waits.extend(slot.client.blocking.cancel());
+            } else if is_abandoned {
                 self.in_flight -= usize::from(slot.session.is_none());
                 let id = id_of(index, slot.generation);
-                self.clear(id);
+                self.release(id);
             }
         }
     }
 
     /// Refuses what was taken and not dispatched.
-    fn refuse_waiting(&mut self) {
+    fn reject_waiting(&mut self) {
         let mut refused = std::mem::take(&mut self.standalone);
         if let Some(id) = self.standalone_slot.take() {
-            self.clear(id);
+            self.release(id);
         }
         for slot in &mut self.slots {
             refused.append(&mut slot.waiting);
         }
-        for taken in refused {
-            taken.call.answer(Err(Error::stopped()));
+        for dequeued in refused {
+            dequeued.call.complete(Err(Error::stopped()));
         }
     }
 }
@@ -335,32 +349,32 @@ fn index_of(id: u64) -> usize {
     (id & ((1 << INDEX_BITS) - 1)) as usize
 }
 
-impl Taker for CallSlots {
+impl CallSink for CallSlots {
     fn capacity(&self, session: Option<u64>) -> usize {
         match session {
-            None => CALLS_UNDER_WAY_MAX
+            None => CALLS_IN_FLIGHT_MAX
                 .saturating_sub(self.in_flight + self.standalone.len())
-                .min(CALLS_TAKEN_PER_TURN_MAX),
+                .min(CALLS_PER_ITERATION_MAX),
             Some(number) => {
                 let id = self.sessions.get(&number);
                 let waiting = id.map_or(0, |id| self.slots[index_of(*id)].waiting.len());
-                SESSION_CALLS_TAKEN_MAX.saturating_sub(waiting)
+                SESSION_CALLS_DEQUEUED_MAX.saturating_sub(waiting)
             }
         }
     }
 
-    fn take(&mut self, session: Option<u64>, taken: Taken) {
+    fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall) {
         let Some(number) = session else {
-            return self.standalone.push_back(taken);
+            return self.standalone.push_back(dequeued);
         };
         let id = match self.sessions.get(&number) {
             Some(id) => *id,
             None if self.sessions.len() >= SESSIONS_MAX => {
                 let text = "BUSY too many sessions";
-                return taken.call.answer(Err(Error::Unavailable(text.into())));
+                return dequeued.call.complete(Err(Error::Unavailable(text.into())));
             }
             None => {
-                let proxied = taken.request.proxied.as_deref();
+                let proxied = dequeued.request.proxied.as_deref();
                 let id = self.allocate(Some(number), proxied, crate::clock::now_ms());
                 self.sessions.insert(number, id);
                 id
@@ -369,13 +383,13 @@ impl Taker for CallSlots {
         let Some(slot) = self.get(id) else {
             return;
         };
-        slot.waiting.push_back(taken);
+        slot.waiting.push_back(dequeued);
         if slot.waiting.len() == 1 {
             self.waiting.push(id);
         }
     }
 
-    fn end(&mut self, session: u64) {
+    fn end_session(&mut self, session: u64) {
         if let Some(id) = self.sessions.remove(&session) {
             if let Some(slot) = self.get(id) {
                 slot.ended = true;
@@ -392,10 +406,10 @@ impl Clients for CallSlots {
         self.get(id).map(|slot| &mut slot.client)
     }
 
-    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>)) {
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
         for (index, slot) in self.slots.iter().enumerate() {
-            if slot.is_taken && slot.session.is_some() {
-                show(ClientView {
+            if slot.is_used && slot.session.is_some() {
+                visit(ClientView {
                     id: id_of(index, slot.generation),
                     session: &slot.client.session,
                     descriptor: -1,
@@ -416,8 +430,8 @@ impl Clients for CallSlots {
         }
     }
 
-    fn take_left(&mut self) -> Vec<Wait> {
-        std::mem::take(&mut self.gone)
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.cancelled_waits)
     }
 
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
@@ -426,42 +440,42 @@ impl Clients for CallSlots {
 impl Front for CallSlots {
     fn open(&mut self, _ring: &Ring) {
         self.open = true;
-        self.left = true;
+        self.has_backlog = true;
     }
 
     fn resume(&mut self, _ring: &Ring, engine: &mut Engine) -> bool {
         if !self.open {
             return false;
         }
-        if self.left || self.queue.has_work() {
+        if self.has_backlog || self.queue.has_work() {
             let queue = self.queue.clone();
-            self.left = queue.take(self);
+            self.has_backlog = queue.drain_into(self);
         }
         let any = self.run_standalone(engine);
         self.run_sessions(engine) | any
     }
 
     fn has_work(&self) -> bool {
-        !self.gone.is_empty() || (self.open && self.queue.has_work())
+        !self.cancelled_waits.is_empty() || (self.open && self.queue.has_work())
     }
 
     fn flush(&mut self, _ring: &Ring, _now_ms: u64) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
-            self.settle(id);
+            self.deliver_replies(id);
         }
         self.dirty = dirty;
     }
 
     fn tick(&mut self, _ring: &Ring, _engine: &mut Engine) {
-        self.forget_pausing();
+        self.cancel_abandoned();
     }
 
-    fn close(&mut self, _ring: &Ring, _is_patient: bool) {
+    fn close(&mut self, _ring: &Ring, _is_graceful: bool) {
         self.closing = true;
         self.queue.close();
-        self.refuse_waiting();
-        self.forget_pausing();
+        self.reject_waiting();
+        self.cancel_abandoned();
     }
 
     fn abandon(&mut self) {
@@ -469,7 +483,7 @@ impl Front for CallSlots {
     }
 
     fn is_closed(&self) -> bool {
-        self.closing && (self.abandoned || self.slots.iter().all(CallSlot::is_through))
+        self.closing && (self.abandoned || self.slots.iter().all(CallSlot::is_drained))
     }
 }
 
@@ -477,13 +491,13 @@ impl Drop for CallSlots {
     /// The core ends, in whatever way: nobody is left waiting.
     fn drop(&mut self) {
         self.queue.close();
-        self.refuse_waiting();
+        self.reject_waiting();
         for call in self
             .slots
             .iter_mut()
             .flat_map(|slot| slot.in_flight.drain(..))
         {
-            call.answer(Err(Error::abandoned()));
+            call.complete(Err(Error::abandoned()));
         }
     }
 }

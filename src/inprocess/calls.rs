@@ -26,14 +26,14 @@ use super::error::Error;
 pub struct Calls {
     calls: Vec<Call>,
     /// From the last one on.
-    answers: Vec<Result<Reply, Error>>,
+    results: Vec<Result<Reply, Error>>,
     is_sent: bool,
 }
 
 impl Calls {
     pub(crate) fn new(calls: Vec<Call>) -> Calls {
         Calls {
-            answers: Vec::with_capacity(calls.len()),
+            results: Vec::with_capacity(calls.len()),
             calls,
             is_sent: false,
         }
@@ -61,17 +61,17 @@ impl Calls {
     /// Puts them in line, those of one core in one piece.
     fn send(&mut self) {
         let is_new = |call: &&mut Call| matches!(call.stage, Stage::New(..));
-        let mut left: Vec<&mut Call> = self.calls.iter_mut().filter(is_new).collect();
-        while let Some(Stage::New(first, _)) = left.first().map(|call| &call.stage) {
+        let mut remaining: Vec<&mut Call> = self.calls.iter_mut().filter(is_new).collect();
+        while let Some(Stage::New(first, _)) = remaining.first().map(|call| &call.stage) {
             let (queue, session) = (first.queue().clone(), first.session());
             let is_same = |call: &&mut Call| match &call.stage {
                 Stage::New(origin, _) => Arc::ptr_eq(origin.queue(), &queue),
                 _ => false,
             };
-            let (together, others): (Vec<_>, Vec<_>) = left.into_iter().partition(is_same);
-            left = others;
-            let mut pending = Vec::with_capacity(together.len());
-            for call in together {
+            let (batch, others): (Vec<_>, Vec<_>) = remaining.into_iter().partition(is_same);
+            remaining = others;
+            let mut pending = Vec::with_capacity(batch.len());
+            for call in batch {
                 call.stage = match std::mem::replace(&mut call.stage, Stage::Done) {
                     Stage::New(origin, request) => {
                         // Nobody is woken by it, unless it is the one that is waited for.
@@ -84,7 +84,7 @@ impl Calls {
             }
             // The core has stopped.
             for refused in queue.push_all(session, pending).into_iter().flatten() {
-                refused.answer(Err(Error::stopped()));
+                refused.complete(Err(Error::stopped()));
             }
         }
     }
@@ -99,13 +99,13 @@ impl Future for Calls {
         }
         // When the last one is answered, the others mostly are as well.
         while let Some(last) = self.calls.last_mut() {
-            let answer = ready!(Pin::new(last).poll(context));
-            self.answers.push(answer);
+            let result = ready!(Pin::new(last).poll(context));
+            self.results.push(result);
             self.calls.pop();
         }
-        let mut answers = std::mem::take(&mut self.answers);
-        answers.reverse();
-        Poll::Ready(answers)
+        let mut results = std::mem::take(&mut self.results);
+        results.reverse();
+        Poll::Ready(results)
     }
 }
 

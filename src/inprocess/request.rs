@@ -9,25 +9,25 @@ use crate::resp::{Args, OwnedArgs};
 
 use super::error::Error;
 
-const LISTEN: &str = "a call has one reply: listen on a connection to one of the nodes";
+const USE_CONNECTION: &str = "a call has one reply: listen on a connection to one of the nodes";
 
 /// Commands that mean a connection, with what an application does instead.
-const OF_CONNECTIONS: &[(&str, &str)] = &[
+const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("quit", "there is no connection to close: drop the session"),
     ("shutdown", "the application stops its node: Node::stop"),
     ("client|reply", "each call is answered by its future"),
-    ("subscribe", LISTEN),
-    ("psubscribe", LISTEN),
-    ("ssubscribe", LISTEN),
-    ("unsubscribe", LISTEN),
-    ("punsubscribe", LISTEN),
-    ("sunsubscribe", LISTEN),
-    ("monitor", LISTEN),
-    ("client|tracking", LISTEN),
+    ("subscribe", USE_CONNECTION),
+    ("psubscribe", USE_CONNECTION),
+    ("ssubscribe", USE_CONNECTION),
+    ("unsubscribe", USE_CONNECTION),
+    ("punsubscribe", USE_CONNECTION),
+    ("sunsubscribe", USE_CONNECTION),
+    ("monitor", USE_CONNECTION),
+    ("client|tracking", USE_CONNECTION),
 ];
 
 /// Commands that change a session, so that they mean nothing without one.
-const OF_SESSIONS: &[&str] = &[
+const SESSION_COMMANDS: &[&str] = &[
     "multi",
     "exec",
     "discard",
@@ -54,7 +54,7 @@ pub(crate) struct Request {
     /// Where the person is who makes it, if that is not the application itself.
     pub proxied: Option<Arc<str>>,
     /// No user's rules bind it, whoever makes it.
-    pub is_own: bool,
+    pub bypasses_acl: bool,
 }
 
 impl Request {
@@ -66,7 +66,7 @@ impl Request {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        let refused = |why: &str| Err(Error::Command(format!("ERR {why}")));
+        let refused = |reason: &str| Err(Error::Command(format!("ERR {reason}")));
         let mut owned = OwnedArgs::default();
         for arg in args {
             let arg = arg.as_ref();
@@ -102,7 +102,7 @@ impl Request {
             consistency: None,
             durability: None,
             proxied: None,
-            is_own: false,
+            bypasses_acl: false,
         }
     }
 
@@ -131,10 +131,10 @@ fn check(spec: Option<&Spec>, in_session: bool) -> Result<(), Error> {
     let Some(name) = spec.map(|spec| spec.name) else {
         return Ok(());
     };
-    if let Some((_, why)) = OF_CONNECTIONS.iter().find(|(other, _)| *other == name) {
-        return Err(Error::Command(format!("ERR {name}: {why}")));
+    if let Some((_, reason)) = CONNECTION_COMMANDS.iter().find(|(other, _)| *other == name) {
+        return Err(Error::Command(format!("ERR {name}: {reason}")));
     }
-    if !in_session && OF_SESSIONS.contains(&name) {
+    if !in_session && SESSION_COMMANDS.contains(&name) {
         let text = format!("ERR {name} changes a session: call it on one (Node::session)");
         return Err(Error::Command(text));
     }
@@ -154,10 +154,10 @@ mod tests {
 
     #[test]
     fn every_name_in_the_lists_is_a_command() {
-        let names = OF_CONNECTIONS
+        let names = CONNECTION_COMMANDS
             .iter()
             .map(|(name, _)| name)
-            .chain(OF_SESSIONS);
+            .chain(SESSION_COMMANDS);
         for name in names {
             let words = name.replace('|', " ") + " a b c d";
             // As many arguments as the command takes.
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_a_connection_is_refused() {
+    fn connection_commands_are_rejected() {
         assert_eq!(check("get a", false), Ok(Some("get")));
         assert_eq!(check("nonsense", false), Ok(None));
         assert_eq!(check("MULTI", true), Ok(Some("multi")));

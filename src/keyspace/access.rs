@@ -12,11 +12,11 @@ use super::entry::Clock;
 use super::table::Slot;
 
 /// Counter of a key that is new: it is not to go before it had a chance.
-const COUNTER_BEGIN: u8 = 5;
+const COUNTER_INITIAL: u8 = 5;
 
 /// What is kept of accesses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Recording {
+pub enum AccessTracking {
     /// No policy asks.
     #[default]
     Off,
@@ -33,39 +33,41 @@ pub enum Recording {
 
 /// Makes clocks, as the policy wants them.
 #[derive(Default)]
-pub(super) struct Accesses {
-    recording: Recording,
+pub(super) struct AccessTracker {
+    tracking: AccessTracking,
     /// Drawn from to let counters grow rarely.
     seed: u64,
 }
 
-impl Accesses {
-    pub fn record(&mut self, recording: Recording) {
-        self.recording = recording;
+impl AccessTracker {
+    pub fn set_tracking(&mut self, tracking: AccessTracking) {
+        self.tracking = tracking;
     }
 
-    pub fn recording(&self) -> Recording {
-        self.recording
+    pub fn tracking(&self) -> AccessTracking {
+        self.tracking
     }
 
     #[inline]
     pub fn is_off(&self) -> bool {
-        self.recording == Recording::Off
+        self.tracking == AccessTracking::Off
     }
 
     /// The clock of a key that is touched now; `before` is what it had, `None` for a new one.
     #[inline]
     pub fn next(&mut self, before: Option<Clock>, now_ms: u64) -> Option<Clock> {
-        match self.recording {
-            Recording::Off => None,
-            Recording::Recency => Some(Clock::idle_since(now_ms, 0)),
-            Recording::Frequency {
+        match self.tracking {
+            AccessTracking::Off => None,
+            AccessTracking::Recency => Some(Clock::idle_since(now_ms, 0)),
+            AccessTracking::Frequency {
                 log_factor,
                 decay_minutes,
             } => {
                 let counter = match before {
-                    None => COUNTER_BEGIN,
-                    Some(clock) => self.count(clock.frequency(now_ms, decay_minutes), log_factor),
+                    None => COUNTER_INITIAL,
+                    Some(clock) => {
+                        self.increment(clock.frequency(now_ms, decay_minutes), log_factor)
+                    }
                 };
                 Some(Clock::of_frequency(now_ms, counter))
             }
@@ -75,11 +77,11 @@ impl Accesses {
     /// Notes in an entry that it is touched. Answers how many bytes more it takes.
     #[inline]
     pub fn touch(&mut self, entry: &mut Slot<'_>, now_ms: u64) -> isize {
-        let clock = self.next(entry.look().clock(), now_ms);
+        let clock = self.next(entry.view().clock(), now_ms);
         clock.map_or(0, |clock| entry.change(|entry| entry.set_clock(clock)))
     }
 
-    /// As [`Accesses::touch`], of an entry that a mutation of this version changes.
+    /// As [`AccessTracker::touch`], of an entry that a mutation of this version changes.
     #[inline]
     pub fn stamp(&mut self, entry: &mut Slot<'_>, version: u64, now_ms: u64) -> isize {
         let grown = entry.change(|entry| entry.set_version(version));
@@ -90,11 +92,11 @@ impl Accesses {
     }
 
     /// One more, with a chance that falls as the counter grows.
-    fn count(&mut self, counter: u8, log_factor: u32) -> u8 {
+    fn increment(&mut self, counter: u8, log_factor: u32) -> u8 {
         // SplitMix64 (Steele et al., OOPSLA 2014), of which the upper half will do.
         self.seed = self.seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.seed ^ self.seed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let above = u64::from(counter.saturating_sub(COUNTER_BEGIN));
+        let above = u64::from(counter.saturating_sub(COUNTER_INITIAL));
         let one_in = above * u64::from(log_factor) + 1;
         match mixed >> 32 < (1 << 32) / one_in {
             true => counter.saturating_add(1),
@@ -110,11 +112,11 @@ mod tests {
     const NOW_MS: u64 = 1_800_000_000_000;
 
     #[test]
-    fn seconds_come_round() {
-        let mut accesses = Accesses::default();
-        assert_eq!(accesses.next(None, NOW_MS), None);
-        accesses.record(Recording::Recency);
-        let clock = accesses.next(None, NOW_MS).unwrap();
+    fn idle_time_is_correct_across_clock_wraparound() {
+        let mut tracker = AccessTracker::default();
+        assert_eq!(tracker.next(None, NOW_MS), None);
+        tracker.set_tracking(AccessTracking::Recency);
+        let clock = tracker.next(None, NOW_MS).unwrap();
         assert_eq!(Clock::of_bytes(clock.bytes()), clock);
         assert_eq!(clock.idle_s(NOW_MS), 0);
         for seconds in [1, 60, 86_400 * 190] {
@@ -126,16 +128,16 @@ mod tests {
     /// What Redis' `redis.conf` says of a factor of 10: about 10 after 100 touches, 18 after 1000, 142 after
     /// 100,000.
     #[test]
-    fn counters_grow_ever_more_rarely_and_fall() {
-        let mut accesses = Accesses::default();
-        accesses.record(Recording::Frequency {
+    fn lfu_counters_grow_logarithmically_and_decay() {
+        let mut tracker = AccessTracker::default();
+        tracker.set_tracking(AccessTracking::Frequency {
             log_factor: 10,
             decay_minutes: 1,
         });
-        let (mut clock, mut touches) = (accesses.next(None, NOW_MS), 0);
+        let (mut clock, mut touches) = (tracker.next(None, NOW_MS), 0);
         for (upto, counters) in [(100, 7..14), (1000, 13..25), (100_000, 120..165)] {
             while touches < upto {
-                clock = accesses.next(clock, NOW_MS);
+                clock = tracker.next(clock, NOW_MS);
                 touches += 1;
             }
             let counter = clock.unwrap().frequency(NOW_MS, 1);

@@ -22,7 +22,7 @@ use std::collections::{HashSet, VecDeque};
 
 use crate::value::chunk;
 
-use super::changes::{Changed, keys_of};
+use super::dirty_keys::{DirtyHashes, keys_of};
 use super::entry::EntryRef;
 use super::table::{Hash64, Table};
 use super::tombstones::{Block, Tombstones};
@@ -32,7 +32,7 @@ use super::tombstones::{Block, Tombstones};
 const STEP_ENTRIES: usize = 1024;
 
 /// What an entry costs of a slice's budget besides the bytes it writes: time to look at it.
-const LOOK_COST_BYTES: usize = 16;
+const VISIT_COST_BYTES: usize = 16;
 
 /// The same for an entry that has to be looked for.
 const FIND_COST_BYTES: usize = 128;
@@ -46,7 +46,7 @@ pub(super) struct Capture {
     /// Keys that went since the checkpoint before, see [`keys_of`], and those that came or changed. Where
     /// these were too many, the walk looks at all.
     removed: Vec<Vec<u8>>,
-    changed: Option<Changed>,
+    changed: Option<DirtyHashes>,
     tombstones: VecDeque<(u16, Block)>,
     /// Every entry at a lower place in scan order was dealt with.
     cursor: u64,
@@ -56,7 +56,7 @@ pub(super) struct Capture {
     /// Keys of the image that were written before they were put into the table.
     written: HashSet<Box<[u8]>>,
     /// The table of the image when the database was cleared since.
-    orphan: Option<Table>,
+    flushed_table: Option<Table>,
 }
 
 /// Versions of the entries that are to be written.
@@ -68,7 +68,7 @@ struct Versions {
 }
 
 impl Versions {
-    fn has(self, version: u64) -> bool {
+    fn contains(self, version: u64) -> bool {
         version <= self.upto && self.since.is_none_or(|since| version > since)
     }
 }
@@ -102,15 +102,15 @@ impl Capture {
             walked: table.is_empty(),
             early: Vec::new(),
             written: HashSet::new(),
-            orphan: None,
+            flushed_table: None,
         }
     }
 
     /// Leaves out what has not changed behind a version: the checkpoint before has it.
-    pub fn leave_out(
+    pub fn set_incremental(
         &mut self,
         since_version: Option<u64>,
-        (removed, changed): (Vec<Vec<u8>>, Option<Changed>),
+        (removed, changed): (Vec<Vec<u8>>, Option<DirtyHashes>),
     ) {
         self.versions.since = since_version;
         (self.removed, self.changed) = (removed, changed);
@@ -122,10 +122,10 @@ impl Capture {
     }
 
     /// Whether an entry of the live table is still to be written.
-    fn awaits(&self, hash: Hash64, entry: EntryRef<'_>) -> bool {
+    fn is_pending(&self, hash: Hash64, entry: EntryRef<'_>) -> bool {
         !self.walked
-            && self.orphan.is_none()
-            && self.versions.has(entry.version())
+            && self.flushed_table.is_none()
+            && self.versions.contains(entry.version())
             && hash.order() >= self.cursor
             && (self.written.is_empty() || !self.written.contains(entry.key()))
     }
@@ -133,22 +133,22 @@ impl Capture {
     /// To be called before an entry changes or leaves the table.
     #[inline]
     pub fn before_change(&mut self, hash: Hash64, entry: EntryRef<'_>) {
-        if self.awaits(hash, entry) {
+        if self.is_pending(hash, entry) {
             put(&mut self.early, self.db, entry);
         }
     }
 
     /// To be called when an entry comes into the table as it is: it was written where it came from.
-    pub fn arrived(&mut self, hash: Hash64, entry: EntryRef<'_>) {
-        if self.awaits(hash, entry) {
+    pub fn on_insert(&mut self, hash: Hash64, entry: EntryRef<'_>) {
+        if self.is_pending(hash, entry) {
             self.written.insert(entry.key().into());
         }
     }
 
     /// Takes over the table that was cleared away, where it still has to be read.
-    pub fn cleared(&mut self, table: Table) {
-        if !self.walked && self.orphan.is_none() {
-            self.orphan = Some(table);
+    pub fn on_flush(&mut self, table: Table) {
+        if !self.walked && self.flushed_table.is_none() {
+            self.flushed_table = Some(table);
         }
     }
 
@@ -170,8 +170,8 @@ impl Capture {
         {
             chunk::put_tombstones(out, self.db, slot, &*block);
         }
-        let orphan = self.orphan.take();
-        let table = orphan.as_ref().unwrap_or(live);
+        let flushed_table = self.flushed_table.take();
+        let table = flushed_table.as_ref().unwrap_or(live);
         match self.changed.take() {
             Some(mut changed) if !self.walked => {
                 self.walk_changed(table, &mut changed, limit, out);
@@ -179,7 +179,7 @@ impl Capture {
             }
             _ => self.walk(table, limit, out),
         }
-        self.orphan = orphan;
+        self.flushed_table = flushed_table;
         self.walked && self.tombstones.is_empty() && self.removed.is_empty()
     }
 
@@ -187,25 +187,25 @@ impl Capture {
     fn walk_changed(
         &mut self,
         table: &Table,
-        changed: &mut Changed,
+        changed: &mut DirtyHashes,
         limit: usize,
         out: &mut Vec<u8>,
     ) {
         let versions = self.versions;
-        let mut looked_cost = 0;
-        while let Some(hash) = changed.next() {
+        let mut visit_cost = 0;
+        while let Some(hash) = changed.peek() {
             let order = hash.order();
-            let is_full = out.len() + looked_cost >= limit && order != self.cursor;
+            let is_full = out.len() + visit_cost >= limit && order != self.cursor;
             self.cursor = order;
             if is_full {
                 return;
             }
-            changed.pass();
-            looked_cost += FIND_COST_BYTES;
-            table.each_of(hash, |entry| {
-                let is_due = versions.has(entry.version())
+            changed.advance();
+            visit_cost += FIND_COST_BYTES;
+            table.for_each_with_hash(hash, |entry| {
+                let is_pending = versions.contains(entry.version())
                     && (self.written.is_empty() || !self.written.remove(entry.key()));
-                if is_due {
+                if is_pending {
                     put(out, self.db, entry);
                 }
             });
@@ -215,17 +215,17 @@ impl Capture {
 
     fn walk(&mut self, table: &Table, limit: usize, out: &mut Vec<u8>) {
         let versions = self.versions;
-        let mut looked_cost = 0;
-        let mut met: Vec<(u64, EntryRef<'_>)> = Vec::new();
-        while !self.walked && out.len() + looked_cost < limit {
+        let mut visit_cost = 0;
+        let mut pending: Vec<(u64, EntryRef<'_>)> = Vec::new();
+        while !self.walked && out.len() + visit_cost < limit {
             let next = table.scan(self.cursor, STEP_ENTRIES, |entry| {
-                looked_cost += LOOK_COST_BYTES;
-                if versions.has(entry.version()) {
-                    met.push((table.hash(entry.key()).order(), entry));
+                visit_cost += VISIT_COST_BYTES;
+                if versions.contains(entry.version()) {
+                    pending.push((table.hash(entry.key()).order(), entry));
                 }
             });
-            met.sort_unstable_by_key(|&(order, _)| order);
-            for (order, entry) in met.drain(..) {
+            pending.sort_unstable_by_key(|&(order, _)| order);
+            for (order, entry) in pending.drain(..) {
                 // Entries of one order cannot be told apart by the cursor: they go together.
                 if out.len() >= limit && order != self.cursor {
                     self.cursor = order;

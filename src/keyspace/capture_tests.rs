@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::rt::dice::Dice;
+use crate::rt::test_rng::TestRng;
 use crate::value::chunk::{ChunkReader, Record};
 use crate::value::{Digest, Text, Value};
 
@@ -77,16 +77,16 @@ impl Image {
                 Record::Removed { db, key } => {
                     self.removed.insert((db, key.to_vec()));
                 }
-                Record::Catalog(_) | Record::Kept(_) => panic!("a keyspace has none"),
+                Record::Catalog(_) | Record::Inherited(_) => panic!("a keyspace has none"),
             }
         }
     }
 
     /// Puts a layer on what is below it, in these databases.
-    fn put_on(&mut self, below: &Content, databases: u16) {
-        for (key, content) in below {
-            let counts = databases >> key.0 & 1 == 1 && !self.removed.contains(key);
-            if counts && !self.entries.contains_key(key) {
+    fn merge_onto(&mut self, previous: &Content, databases: u16) {
+        for (key, content) in previous {
+            let is_inherited = databases >> key.0 & 1 == 1 && !self.removed.contains(key);
+            if is_inherited && !self.entries.contains_key(key) {
                 self.entries.insert(key.clone(), content.clone());
             }
         }
@@ -95,9 +95,9 @@ impl Image {
 }
 
 /// Mutations at random over a keyspace, with loans that stay out over other mutations.
-struct Play {
+struct Workload {
     keyspace: Keyspace,
-    dice: Dice,
+    dice: TestRng,
     version: u64,
     now_ms: u64,
     keys: u64,
@@ -107,22 +107,22 @@ struct Play {
     borrowed: Vec<(usize, Vec<u8>)>,
     borrows: u64,
     /// The last image that was completed, and its version.
-    below: Option<(u64, Content)>,
+    previous: Option<(u64, Content)>,
     layers: usize,
 }
 
-impl Play {
-    fn new(seed: u64, keys: u64) -> Play {
-        Play {
+impl Workload {
+    fn new(seed: u64, keys: u64) -> Workload {
+        Workload {
             keyspace: Keyspace::new(seed),
-            dice: Dice(seed),
+            dice: TestRng(seed),
             version: 1 << 24,
             now_ms: 1000,
             keys,
             lent: Vec::new(),
             borrowed: Vec::new(),
             borrows: 0,
-            below: None,
+            previous: None,
             layers: 0,
         }
     }
@@ -142,7 +142,7 @@ impl Play {
         if self
             .lent
             .iter()
-            .any(|(at, entry)| *at == db && entry.look().key() == key)
+            .any(|(at, entry)| *at == db && entry.view().key() == key)
         {
             return;
         }
@@ -163,15 +163,15 @@ impl Play {
                 database.set_expiry(&key, at, version);
             }
             5 => {
-                database.through(now_ms, version, |gate| {
-                    let entry = gate.entry(&key);
+                database.with_handle(now_ms, version, |handle| {
+                    let entry = handle.entry(&key);
                     if let Some(mut text) = entry.and_then(EntryMut::change_string) {
                         text.make_mut().push(b'+');
                     }
                 });
             }
             // Looks, and changes nothing unless the key is past its expiry.
-            6 => database.look(&key, now_ms, version),
+            6 => database.lookup_for_write(&key, now_ms, version),
             _ => {
                 for key in database.take_due(now_ms, &mut 3) {
                     database.remove(key.bytes().unwrap(), 0, version);
@@ -198,19 +198,19 @@ impl Play {
                 self.keyspace.db_mut(db).put_entry(entry);
             }
             _ => {
-                let key = entry.look().key().to_vec();
+                let key = entry.view().key().to_vec();
                 let database = self.keyspace.db_mut(db);
-                database.note_removed(&key, self.version);
-                database.changes.note_removal(&key);
+                database.merge_removed_version(&key, self.version);
+                database.dirty_keys.record_removal(&key);
             }
         }
     }
 
-    fn borrow_or_send_home(&mut self) {
+    fn borrow_or_return(&mut self) {
         if self.borrowed.len() < 3 {
             self.borrows += 1;
             let key = format!("abroad:{}", self.borrows).into_bytes();
-            let entry = Entry::of_string(&key, b"not ours", Marks::of_version(5));
+            let entry = Entry::of_string(&key, b"not ours", EntryMeta::of_version(5));
             self.keyspace.db_mut(0).put_entry(entry);
             self.borrowed.push((0, key));
             return;
@@ -222,12 +222,12 @@ impl Play {
         match self.dice.below(3) {
             0 => {}
             1 => database.set_string(&key, b"changed here", version),
-            _ => database.look(&key, now_ms, version),
+            _ => database.lookup_for_write(&key, now_ms, version),
         }
         assert!(database.take_entry(&key).is_some());
     }
 
-    fn settle(&mut self) {
+    fn end_loans(&mut self) {
         while let Some((db, entry)) = self.lent.pop() {
             self.keyspace.db_mut(db).put_entry(entry);
         }
@@ -238,19 +238,23 @@ impl Play {
 }
 
 /// Captures while `disturb` goes on between slices; the image must be the state at the beginning.
-fn capture_exactly(play: &mut Play, limit: usize, mut disturb: impl FnMut(&mut Play, usize)) {
-    play.settle();
-    let expected = Image::of(&play.keyspace);
-    let (version, below) = (play.version, play.below.take());
-    let since_version = below.as_ref().map(|below| below.0);
-    let parts = play.keyspace.begin_capture(since_version, version);
-    let removed_slack = if parts == 0 { 0 } else { 20_000 };
+fn capture_exactly(
+    workload: &mut Workload,
+    limit: usize,
+    mut disturb: impl FnMut(&mut Workload, usize),
+) {
+    workload.end_loans();
+    let expected = Image::of(&workload.keyspace);
+    let (version, previous) = (workload.version, workload.previous.take());
+    let since_version = previous.as_ref().map(|previous| previous.0);
+    let incremental = workload.keyspace.start_capture(since_version, version);
+    let removed_slack = if incremental == 0 { 0 } else { 20_000 };
     let mut image = Image::default();
     let mut slices = 0;
     loop {
         let mut chunk = Vec::new();
-        let early_bytes = play.keyspace.capture_early_bytes();
-        let done = play.keyspace.capture_slice(limit, &mut chunk) == Slice::Last;
+        let early_bytes = workload.keyspace.capture_early_bytes();
+        let done = workload.keyspace.capture_slice(limit, &mut chunk) == Slice::Last;
         assert!(
             chunk.len() <= limit + early_bytes + 16 * 20 + 2048 + removed_slack,
             "{} bytes of {limit} and {early_bytes} early",
@@ -261,98 +265,101 @@ fn capture_exactly(play: &mut Play, limit: usize, mut disturb: impl FnMut(&mut P
         if done {
             break;
         }
-        disturb(play, slices);
+        disturb(workload, slices);
     }
-    play.keyspace.end_capture();
+    workload.keyspace.end_capture();
     assert_eq!(
-        play.keyspace.capture_slice(limit, &mut Vec::new()),
+        workload.keyspace.capture_slice(limit, &mut Vec::new()),
         Slice::None
     );
-    if let Some((_, below)) = &below {
-        play.layers += usize::from(parts != 0);
-        image.put_on(below, parts);
+    if let Some((_, previous)) = &previous {
+        workload.layers += usize::from(incremental != 0);
+        image.merge_onto(previous, incremental);
         image.digest = expected.digest;
     }
     assert_eq!(image.heads, expected.heads);
     assert_eq!(image.tombstones, expected.tombstones);
     assert!(image.entries == expected.entries, "entries differ");
     assert_eq!(image.digest, expected.digest);
-    play.below = match play.dice.below(5) {
+    workload.previous = match workload.dice.below(5) {
         // It came to nothing on its way to the disk.
-        0 => below,
+        0 => previous,
         _ => Some((version, image.entries)),
     };
 }
 
 #[test]
-fn the_image_is_the_state_at_its_beginning() {
+fn a_capture_during_writes_equals_the_state_at_its_start() {
     for seed in 0..6 {
-        let mut play = Play::new(seed, 6000);
-        (0..20_000).for_each(|_| play.mutate(1));
+        let mut workload = Workload::new(seed, 6000);
+        (0..20_000).for_each(|_| workload.mutate(1));
         for round in 0..6 {
             let limit = [700, 4000, 60_000][(seed as usize + round) % 3];
             // Grows, shrinks below the point where segments merge, grows again.
             let removes = [1, 8, 1][round % 3];
-            capture_exactly(&mut play, limit, |play, _| {
-                for _ in 0..play.dice.below(40 * limit as u64 / 700) {
-                    match play.dice.below(10) {
-                        0 => play.lend_or_return(),
-                        1 => play.borrow_or_send_home(),
-                        _ => play.mutate(removes),
+            capture_exactly(&mut workload, limit, |workload, _| {
+                for _ in 0..workload.dice.below(40 * limit as u64 / 700) {
+                    match workload.dice.below(10) {
+                        0 => workload.lend_or_return(),
+                        1 => workload.borrow_or_return(),
+                        _ => workload.mutate(removes),
                     }
                 }
             });
         }
-        assert!(play.layers > 1, "{} layers", play.layers);
+        assert!(workload.layers > 1, "{} layers", workload.layers);
     }
 }
 
 #[test]
-fn flush_and_swap_do_not_disturb_it() {
+fn flush_and_swap_do_not_affect_a_running_capture() {
     for seed in 10..18 {
-        let mut play = Play::new(seed, 3000);
-        (0..10_000).for_each(|_| play.mutate(1));
+        let mut workload = Workload::new(seed, 3000);
+        (0..10_000).for_each(|_| workload.mutate(1));
         for _ in 0..3 {
-            capture_flushed_and_swapped(&mut play);
+            capture_flushed_and_swapped(&mut workload);
         }
     }
 }
 
-fn capture_flushed_and_swapped(play: &mut Play) {
-    capture_exactly(play, 2000, |play, slice| {
-        (0..30).for_each(|_| play.mutate(2));
+fn capture_flushed_and_swapped(workload: &mut Workload) {
+    capture_exactly(workload, 2000, |workload, slice| {
+        (0..30).for_each(|_| workload.mutate(2));
         if slice % 9 == 3 {
-            play.settle();
-            play.version += 1;
-            let db = [0, 1, 5][play.dice.below(3) as usize];
-            play.keyspace.db_mut(db).clear(play.version);
+            workload.end_loans();
+            workload.version += 1;
+            let db = [0, 1, 5][workload.dice.below(3) as usize];
+            workload.keyspace.db_mut(db).clear(workload.version);
         }
         if slice % 7 == 2 {
-            let a = play.dice.below(6) as usize;
-            let b = play.dice.below(6) as usize;
-            play.keyspace
-                .swap(a, b, play.version, &mut ChangeSink::default());
+            let a = workload.dice.below(6) as usize;
+            let b = workload.dice.below(6) as usize;
+            workload
+                .keyspace
+                .swap(a, b, workload.version, &mut ChangeSink::default());
         }
         if slice % 5 == 0 {
-            play.lend_or_return();
-            play.settle();
+            workload.lend_or_return();
+            workload.end_loans();
         }
     });
 }
 
 /// After few keys changed, went or came, no more is written than those.
 #[test]
-fn a_layer_has_what_changed() {
-    let mut play = Play::new(3, 40_000);
-    (0..100_000).for_each(|_| play.mutate(0));
+fn an_incremental_capture_writes_only_changed_keys() {
+    let mut workload = Workload::new(3, 40_000);
+    (0..100_000).for_each(|_| workload.mutate(0));
     let mut since_version = None;
     for changes_max in [usize::MAX, 400, 0] {
-        play.keyspace.begin_capture(since_version, play.version);
-        since_version = Some(play.version);
+        workload
+            .keyspace
+            .start_capture(since_version, workload.version);
+        since_version = Some(workload.version);
         let mut image = Image::default();
         loop {
             let mut chunk = Vec::new();
-            let slice = play.keyspace.capture_slice(64 * 1024, &mut chunk);
+            let slice = workload.keyspace.capture_slice(64 * 1024, &mut chunk);
             image.read(&chunk);
             if slice == Slice::Last {
                 break;
@@ -361,20 +368,20 @@ fn a_layer_has_what_changed() {
         let changes = image.entries.len() + image.removed.len();
         assert!(changes <= changes_max, "{changes} of {changes_max}");
         if changes_max > 400 {
-            (0..400).for_each(|_| play.mutate(3));
+            (0..400).for_each(|_| workload.mutate(3));
         }
     }
 }
 
 #[test]
-fn what_is_skipped_costs_budget_too() {
+fn skipped_entries_count_against_the_slice_budget() {
     let mut keyspace = Keyspace::new(1);
     for n in 0..50_000 {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 7);
     }
     // Nothing is old enough for this image, so only looking is paid for.
-    keyspace.begin_capture(None, 6);
+    keyspace.start_capture(None, 6);
     let mut slices = 1;
     while keyspace.capture_slice(64 * 1024, &mut Vec::new()) == Slice::More {
         slices += 1;
@@ -383,13 +390,13 @@ fn what_is_skipped_costs_budget_too() {
 }
 
 #[test]
-fn what_is_captured_early_is_handed_out_next() {
+fn early_images_are_drained_by_the_next_slice() {
     let mut keyspace = Keyspace::new(1);
     for n in 0..1000 {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 1);
     }
-    keyspace.begin_capture(None, 1);
+    keyspace.start_capture(None, 1);
     assert_eq!(keyspace.capture_early_bytes(), 0);
     for n in 0..1000 {
         let key = format!("k{n}");
@@ -408,19 +415,19 @@ fn what_is_captured_early_is_handed_out_next() {
 
 #[test]
 fn an_image_installs_into_other_shards() {
-    let mut play = Play::new(4, 4000);
-    (0..20_000).for_each(|_| play.mutate(2));
-    play.version += 1;
-    let version = play.version;
-    play.keyspace.db_mut(5).clear(version);
-    (0..500).for_each(|_| play.mutate(2));
-    play.settle();
-    let expected = Image::of(&play.keyspace);
-    play.keyspace.begin_capture(None, play.version);
+    let mut workload = Workload::new(4, 4000);
+    (0..20_000).for_each(|_| workload.mutate(2));
+    workload.version += 1;
+    let version = workload.version;
+    workload.keyspace.db_mut(5).clear(version);
+    (0..500).for_each(|_| workload.mutate(2));
+    workload.end_loans();
+    let expected = Image::of(&workload.keyspace);
+    workload.keyspace.start_capture(None, workload.version);
     let mut copy = Keyspace::new(99);
     loop {
         let mut chunk = Vec::new();
-        let done = play.keyspace.capture_slice(5000, &mut chunk) == Slice::Last;
+        let done = workload.keyspace.capture_slice(5000, &mut chunk) == Slice::Last;
         copy.install_chunk(&chunk).unwrap();
         // Cut anywhere, it is refused or ends early; it never panics.
         let mut scratch = Keyspace::new(1);
@@ -433,11 +440,11 @@ fn an_image_installs_into_other_shards() {
         }
     }
     assert_eq!(Image::of(&copy), expected);
-    assert_eq!(copy.digest(), play.keyspace.digest());
+    assert_eq!(copy.digest(), workload.keyspace.digest());
     for db in 0..6 {
         for key in ["key:1", "key:77", "nobody"] {
-            let (a, b) = (copy.db(db), play.keyspace.db(db));
-            let (key, now_ms) = (key.as_bytes(), play.now_ms);
+            let (a, b) = (copy.db(db), workload.keyspace.db(db));
+            let (key, now_ms) = (key.as_bytes(), workload.now_ms);
             assert_eq!(a.version_of(key, now_ms), b.version_of(key, now_ms));
             assert_eq!(a.volatile(), b.volatile());
         }
@@ -445,7 +452,7 @@ fn an_image_installs_into_other_shards() {
 }
 
 #[test]
-fn a_digest_sees_each_part_of_an_entry() {
+fn the_digest_covers_database_key_value_and_expiry() {
     let one = |db: usize, key: &[u8], value: &[u8], expires_at_ms: u64, seed: u64| {
         let mut keyspace = Keyspace::new(seed);
         let value = Value::String(Text::value(value));

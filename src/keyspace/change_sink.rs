@@ -3,7 +3,7 @@
 //! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each requested event, and for no
 //! other. The runner (`command/runner.rs`) drains the sink after each command and passes the changes to
 //! the [`Listener`](crate::command::Listener) with the command and its arguments. To observe changes,
-//! add the events to the listener's filter, `asked`, and handle them in `changed`.
+//! add the events to the listener's filter, `filter`, and handle them in `changed`.
 //!
 //! Invariants
 //! - Exactly the keys whose value, expiry or existence changes are reported, in the order of the
@@ -22,8 +22,8 @@
 //! | `Created` | `new` (class `n`), then as `Written` |
 //! | `Written` | `name`, in the class of the command's group |
 //! | `ExpirySet` | `expire` (class `g`) of `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing for commands that carry an expiry over |
-//! | `ExpiryTaken` | `persist` (class `g`) |
-//! | `Besides` | a secondary effect, named by the command, in the class of its group (`XADD` trims: `xtrim`) |
+//! | `ExpiryRemoved` | `persist` (class `g`) |
+//! | `Secondary` | a secondary effect, named by the command, in the class of its group (`XADD` trims: `xtrim`) |
 //! | `Removed` | `del` (class `g`); `rename_from` of `RENAME`, `move_from` of `MOVE`. `LTRIM` and `LREM` that empty the list emit `name` first |
 //! | `Expired` | `expired` (class `x`) |
 //! | `Evicted` | `evicted` (class `e`) |
@@ -36,7 +36,7 @@
 use crate::value::Text;
 
 use super::propagation::Propagated;
-use super::reads::Reads;
+use super::read_sample::ReadSample;
 
 /// What happened to a key, or to a whole database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,9 +48,9 @@ pub enum Event {
     /// The key has an expiry from now on, or another one.
     ExpirySet,
     /// The key's expiry was taken away, its value left as it was.
-    ExpiryTaken,
+    ExpiryRemoved,
     /// Something with this name in Redis happened to the key, which was written just before.
-    Besides(&'static str),
+    Secondary(&'static str),
     /// The key was there and is gone.
     Removed,
     /// The key was past its expiry and is gone. For readers it was absent before.
@@ -72,8 +72,8 @@ impl Event {
             Event::Created => 1,
             Event::Written => 1 << 1,
             Event::ExpirySet => 1 << 2,
-            Event::ExpiryTaken => 1 << 3,
-            Event::Besides(_) => 1 << 4,
+            Event::ExpiryRemoved => 1 << 3,
+            Event::Secondary(_) => 1 << 4,
             Event::Removed => 1 << 5,
             Event::Expired => 1 << 6,
             Event::Flushed => 1 << 7,
@@ -85,7 +85,7 @@ impl Event {
 }
 
 /// Stands in a set for no event: what replicas of Redis have to be told is to be written down.
-const PASSES: u16 = 1 << 15;
+const PROPAGATE_BIT: u16 = 1 << 15;
 
 /// A set of events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -94,8 +94,8 @@ pub struct Events(u16);
 impl Events {
     pub const NONE: Events = Events(0);
     pub const ALL: Events = Events(u16::MAX);
-    /// Every change, and that it is to be written down for replicas of Redis ([`ChangeSink::passed`]).
-    pub const PASSED_ON: Events = Events(Events::ALL.0 & !Event::Missed.bit());
+    /// Every change, and that it is to be written down for replicas of Redis ([`ChangeSink::propagated`]).
+    pub const PROPAGATED: Events = Events(Events::ALL.0 & !Event::Missed.bit());
 
     /// These events.
     pub const fn of(events: &[Event]) -> Events {
@@ -124,8 +124,8 @@ impl Events {
 
     /// The same, with nothing written down for replicas of Redis.
     #[inline]
-    pub const fn not_passed_on(self) -> Events {
-        Events(self.0 & !PASSES)
+    pub const fn without_propagation(self) -> Events {
+        Events(self.0 & !PROPAGATE_BIT)
     }
 }
 
@@ -141,12 +141,12 @@ pub struct Change {
 /// The changes since the sink was last drained.
 #[derive(Debug, Default)]
 pub struct ChangeSink {
-    asked: Events,
+    filter: Events,
     changes: Vec<Change>,
     /// What was read, for the leader.
-    pub reads: Reads,
+    pub reads: ReadSample,
     /// What replicas of Redis are to be told.
-    pub passed: Propagated,
+    pub propagated: Propagated,
     /// List elements, or blocks of 256 bytes of a bitmap, that the last search compared: a script is charged for them.
     pub scanned: usize,
 }
@@ -154,8 +154,8 @@ pub struct ChangeSink {
 impl ChangeSink {
     /// Says which events are to be noted from now on.
     #[inline]
-    pub fn ask(&mut self, events: Events) {
-        self.asked = events;
+    pub fn set_filter(&mut self, events: Events) {
+        self.filter = events;
     }
 
     #[inline]
@@ -170,8 +170,8 @@ impl ChangeSink {
 
     /// Whether an event is asked for.
     #[inline]
-    pub fn asks_for(&self, event: Event) -> bool {
-        self.asked.has(event)
+    pub fn wants(&self, event: Event) -> bool {
+        self.filter.has(event)
     }
 
     /// What was noted since it was emptied.
@@ -182,17 +182,17 @@ impl ChangeSink {
     /// Whether more is to be found out of a command than what it changes: what it looks for in vain, or what
     /// replicas of Redis are to be told of it.
     #[inline]
-    pub fn asks_aside(&self) -> bool {
-        self.asked.0 & (PASSES | Event::Missed.bit()) != 0
+    pub fn wants_misses_or_propagation(&self) -> bool {
+        self.filter.0 & (PROPAGATE_BIT | Event::Missed.bit()) != 0
     }
 
     /// Whether replicas of Redis are to be told.
-    pub fn passes_on(&self) -> bool {
-        self.asked.0 & PASSES != 0
+    pub fn propagates(&self) -> bool {
+        self.filter.0 & PROPAGATE_BIT != 0
     }
 
     /// Puts keys that a command looked for in vain before what it changed.
-    pub fn note_missed(&mut self, db: u8, keys: Vec<Text>) {
+    pub fn record_misses(&mut self, db: u8, keys: Vec<Text>) {
         let missed = keys.into_iter().map(|key| Change {
             db,
             key,
@@ -203,36 +203,36 @@ impl ChangeSink {
 
     /// Notes an event of a key, if it is asked for.
     #[inline]
-    pub(super) fn note(&mut self, event: Event, db: u8, key: &[u8]) {
-        if self.asked.has(event) {
-            self.keep(event, db, key);
+    pub(super) fn record(&mut self, event: Event, db: u8, key: &[u8]) {
+        if self.filter.has(event) {
+            self.push(event, db, key);
         }
     }
 
-    /// Notes that a key was set that was there; where it `fell_due` before, it was absent.
+    /// Notes that a key was set that was there; where it `was_expired` before, it was absent.
     #[inline]
-    pub(super) fn note_overwritten(&mut self, db: u8, key: &[u8], fell_due: bool) {
-        if fell_due {
-            self.note(Event::Expired, db, key);
-            self.note(Event::Created, db, key);
+    pub(super) fn record_overwrite(&mut self, db: u8, key: &[u8], was_expired: bool) {
+        if was_expired {
+            self.record(Event::Expired, db, key);
+            self.record(Event::Created, db, key);
         } else {
-            self.note(Event::Written, db, key);
+            self.record(Event::Written, db, key);
         }
     }
 
     /// Notes an event of a whole database, if it is asked for.
-    pub(super) fn note_whole(&mut self, event: Event, db: u8) {
-        self.note(event, db, b"");
+    pub(super) fn record_database_event(&mut self, event: Event, db: u8) {
+        self.record(event, db, b"");
     }
 
     #[cold]
-    fn keep(&mut self, event: Event, db: u8, key: &[u8]) {
-        let goes_on = event == Event::Written
+    fn push(&mut self, event: Event, db: u8, key: &[u8]) {
+        let is_repeat = event == Event::Written
             && self.changes.last().is_some_and(|last| {
                 let is_same = last.db == db && last.key == *key;
                 is_same && matches!(last.event, Event::Created | Event::Written)
             });
-        if !goes_on {
+        if !is_repeat {
             let key = Text::key(key);
             self.changes.push(Change { db, key, event });
         }

@@ -8,63 +8,65 @@ use crate::limits::DATABASES;
 use super::Keyspace;
 
 /// Of so many entries one at least has to move in a round through all: else the holes are elsewhere.
-const WORTH_ONE_IN: usize = 64;
+const VISITS_PER_MOVE_MAX: usize = 64;
 
 /// Between two rounds, after one that moved next to nothing.
-const COMPACTION_RESTS_MS: u64 = 10_000;
+const COMPACTION_PAUSE_MS: u64 = 10_000;
 
 /// How far the look around has come.
 #[derive(Debug, Default)]
 pub struct Compaction {
     db: usize,
-    part: usize,
+    segment: usize,
     /// In this round through all databases.
-    looked: usize,
+    visited: usize,
     moved: usize,
-    rests_until_ms: u64,
+    paused_until_ms: u64,
 }
 
 impl Keyspace {
     /// Looks at some thousand entries, on from where the last call ended, and moves those that lie where memory
-    /// `is_sparse`: `parts` times, and once in a millisecond. Rests for a while after a round through all that
+    /// `is_sparse`: `segments` times, and once in a millisecond. Rests for a while after a round through all that
     /// moved next to nothing.
     pub fn compact(
         &mut self,
         compaction: &mut Compaction,
         now_ms: u64,
-        mut parts: usize,
+        mut segments: usize,
         is_sparse: impl Fn(*const u8) -> bool,
     ) {
-        if now_ms < compaction.rests_until_ms {
+        if now_ms < compaction.paused_until_ms {
             return;
         }
-        compaction.rests_until_ms = now_ms + 1;
+        compaction.paused_until_ms = now_ms + 1;
         while compaction.db < DATABASES {
             let database = self.db_mut(compaction.db);
-            let (mut looked, mut moved, mut grown) = (0, 0, 0);
-            let is_there = database.table.each_of_part(compaction.part, |mut slot| {
-                looked += 1;
-                let before = slot.look().address();
-                grown += slot.change(|entry| entry.settle(&is_sparse));
-                moved += usize::from(slot.look().address() != before);
-            });
-            database.note_growth(grown);
-            compaction.looked += looked;
+            let (mut visited, mut moved, mut grown) = (0, 0, 0);
+            let exists = database
+                .table
+                .for_each_in_segment(compaction.segment, |mut slot| {
+                    visited += 1;
+                    let before = slot.view().address();
+                    grown += slot.change(|entry| entry.defrag(&is_sparse));
+                    moved += usize::from(slot.view().address() != before);
+                });
+            database.add_heap_bytes(grown);
+            compaction.visited += visited;
             compaction.moved += moved;
-            if is_there {
-                compaction.part += 1;
-                parts -= 1;
-                if parts == 0 {
+            if exists {
+                compaction.segment += 1;
+                segments -= 1;
+                if segments == 0 {
                     return;
                 }
                 continue;
             }
-            (compaction.db, compaction.part) = (compaction.db + 1, 0);
+            (compaction.db, compaction.segment) = (compaction.db + 1, 0);
         }
-        let is_worth_it = compaction.moved > compaction.looked / WORTH_ONE_IN;
-        let rests_ms = if is_worth_it { 1 } else { COMPACTION_RESTS_MS };
+        let is_worth_it = compaction.moved > compaction.visited / VISITS_PER_MOVE_MAX;
+        let pause_ms = if is_worth_it { 1 } else { COMPACTION_PAUSE_MS };
         *compaction = Compaction {
-            rests_until_ms: now_ms + rests_ms,
+            paused_until_ms: now_ms + pause_ms,
             ..Compaction::default()
         };
     }
@@ -103,34 +105,34 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_stays_as_it_was() {
+    fn compaction_preserves_the_content() {
         let mut keyspace = filled();
         let before = keyspace.digest();
-        let (asked, mut compaction) = (Cell::new(0), Compaction::default());
+        let (checks, mut compaction) = (Cell::new(0), Compaction::default());
         for round in 0..100 {
             keyspace.compact(&mut compaction, round as u64, 2, |at| {
-                asked.set(asked.get() + 1);
+                checks.set(checks.get() + 1);
                 (at as usize >> 4) % 3 == round % 3
             });
             keyspace.check_bytes();
         }
-        assert!(asked.get() > 20_000 && keyspace.digest() == before);
+        assert!(checks.get() > 20_000 && keyspace.digest() == before);
     }
 
     #[test]
-    fn where_nothing_is_to_be_moved_it_rests() {
+    fn compaction_pauses_after_a_pass_that_moves_nothing() {
         let mut keyspace = filled();
-        let (asked, mut compaction) = (Cell::new(0), Compaction::default());
+        let (checks, mut compaction) = (Cell::new(0), Compaction::default());
         let mut run = |now_ms| {
-            asked.set(0);
+            checks.set(0);
             keyspace.compact(&mut compaction, now_ms, 100, |_| {
-                asked.set(asked.get() + 1);
+                checks.set(checks.get() + 1);
                 false
             });
-            asked.get()
+            checks.get()
         };
         assert!((5000..20_000).contains(&run(1)));
-        assert_eq!(run(COMPACTION_RESTS_MS), 0);
-        assert!(run(COMPACTION_RESTS_MS + 1) >= 5000);
+        assert_eq!(run(COMPACTION_PAUSE_MS), 0);
+        assert!(run(COMPACTION_PAUSE_MS + 1) >= 5000);
     }
 }

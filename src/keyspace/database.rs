@@ -2,17 +2,17 @@
 
 use std::cell::Cell;
 
-use crate::limits::EXPIRE_AGAIN_MS;
+use crate::limits::EXPIRE_RETRY_MS;
 use crate::slot::slot_of;
 use crate::value::{Hash, Kind, Text};
 
-use super::access::{Accesses, Recording};
+use super::access::{AccessTracker, AccessTracking};
 use super::capture::Capture;
-use super::changes::Changes;
-use super::entry::{Entry, EntryRef, Marks};
-use super::expiry::{Due, Expiry};
+use super::dirty_keys::DirtyKeys;
+use super::entry::{Entry, EntryMeta, EntryRef};
+use super::expiry::{Due, ExpiryIndex};
 use super::table::{Hash64, Slot, Table};
-use super::tombstones::{Tombstones, fallen_due, later};
+use super::tombstones::{Tombstones, expired_version, later};
 
 /// Keys with their values, expiries and versions.
 pub struct Database {
@@ -30,11 +30,11 @@ pub struct Database {
     expired_fields: Cell<u64>,
     /// Cached scripts that an `EVAL` in this database displaced.
     pub evicted_scripts: Cell<u64>,
-    expiry: Expiry,
-    pub(super) accesses: Accesses,
+    expiry: ExpiryIndex,
+    pub(super) accesses: AccessTracker,
     pub(super) tombstones: Tombstones,
     /// For the next checkpoint.
-    pub(super) changes: Changes,
+    pub(super) dirty_keys: DirtyKeys,
     /// The checkpoint that is being written, if one is. Whatever changes the table asks for it.
     pub(super) capture: Option<Box<Capture>>,
 }
@@ -52,16 +52,16 @@ impl Database {
             expired_fields: Cell::new(0),
             evicted_scripts: Cell::new(0),
             heap_bytes: 0,
-            expiry: Expiry::default(),
-            accesses: Accesses::default(),
+            expiry: ExpiryIndex::default(),
+            accesses: AccessTracker::default(),
             tombstones: Tombstones::default(),
-            changes: Changes::default(),
+            dirty_keys: DirtyKeys::default(),
             capture: None,
         }
     }
 
     /// An empty database of the same order, which goes on counting look-ups.
-    pub(super) fn successor(&self) -> Self {
+    pub(super) fn empty_like(&self) -> Self {
         let mut next = Database {
             hits: self.hits.clone(),
             misses: self.misses.clone(),
@@ -69,7 +69,7 @@ impl Database {
             evicted_scripts: self.evicted_scripts.clone(),
             ..Database::new(self.seed)
         };
-        next.record_accesses(self.accesses.recording());
+        next.record_accesses(self.accesses.tracking());
         next
     }
 
@@ -126,10 +126,10 @@ impl Database {
         found.filter(|entry| !entry.is_expired(now_ms))
     }
 
-    /// Says what is to be kept of accesses from now on; [`Recording::Off`] at first. Clocks that are there
+    /// Says what is to be kept of accesses from now on; [`AccessTracking::Off`] at first. Clocks that are there
     /// stay. O(1).
-    pub fn record_accesses(&mut self, recording: Recording) {
-        self.accesses.record(recording);
+    pub fn record_accesses(&mut self, tracking: AccessTracking) {
+        self.accesses.set_tracking(tracking);
     }
 
     /// Whether anything is kept of accesses.
@@ -160,10 +160,13 @@ impl Database {
         if !volatile {
             return self.table.sample(count, seed);
         }
-        let drawn = self.expiry.sample(count, seed);
-        ask_for(&self.table, &drawn);
-        let find = |due: &Due| self.table.find(due.hash, |entry| is_meant(entry, due));
-        drawn.iter().filter_map(find).collect()
+        let sampled = self.expiry.sample(count, seed);
+        prefetch_due(&self.table, &sampled);
+        let find = |due: &Due| {
+            self.table
+                .find(due.hash, |entry| matches_expiry(entry, due))
+        };
+        sampled.iter().filter_map(find).collect()
     }
 
     /// Reads' look-ups that found a key, and that did not.
@@ -181,7 +184,7 @@ impl Database {
 
     /// Bytes that the data take: table, entries with all that they lead to, and due times. O(1).
     pub fn bytes(&self) -> usize {
-        self.table.bytes() + self.heap_bytes + self.expiry.bytes() + self.changes.bytes()
+        self.table.bytes() + self.heap_bytes + self.expiry.bytes() + self.dirty_keys.bytes()
     }
 
     /// The part of [`Database::bytes`] that entries take, with their keys and values.
@@ -197,7 +200,7 @@ impl Database {
     /// The entry of `key`, about to change: the checkpoint has its old image, and it bears the
     /// version and the clock of the change.
     #[inline]
-    pub(super) fn open(
+    pub(super) fn prepare_write(
         &mut self,
         hash: Hash64,
         key: &[u8],
@@ -206,9 +209,9 @@ impl Database {
     ) -> Option<Slot<'_>> {
         let mut entry = self.table.slot(hash, key)?;
         if let Some(capture) = &mut self.capture {
-            capture.before_change(hash, entry.look());
+            capture.before_change(hash, entry.view());
         }
-        self.changes.note_change(hash, entry.look().version());
+        self.dirty_keys.record_change(hash, entry.view().version());
         let grown = self.accesses.stamp(&mut entry, version, now_ms);
         self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
         Some(entry)
@@ -216,8 +219,8 @@ impl Database {
 
     /// What a new entry is to bear.
     #[inline]
-    pub(super) fn marks(&mut self, expires_at_ms: u64, version: u64, now_ms: u64) -> Marks {
-        Marks {
+    pub(super) fn new_meta(&mut self, expires_at_ms: u64, version: u64, now_ms: u64) -> EntryMeta {
+        EntryMeta {
             version,
             expires_at_ms,
             clock: self.accesses.next(None, now_ms),
@@ -225,33 +228,33 @@ impl Database {
     }
 
     /// Puts an entry in whose key is not there.
-    pub(super) fn enter(&mut self, hash: Hash64, mut entry: Entry) {
+    pub(super) fn insert(&mut self, hash: Hash64, mut entry: Entry) {
         let fields = entry.structure_mut::<Hash>();
-        let look_ms = fields.and_then(|fields| fields.note_expiry(false));
-        if let Some(at_ms) = look_ms {
+        let next_expiry_ms = fields.and_then(|fields| fields.schedule_expiry(false));
+        if let Some(at_ms) = next_expiry_ms {
             self.volatile_hashes += 1;
             self.expiry.push(Due { hash, at_ms });
         }
         if let Some(capture) = &mut self.capture {
-            capture.arrived(hash, entry.look());
+            capture.on_insert(hash, entry.view());
         }
-        self.changes.note_arrival(hash, entry.look().version());
-        self.heap_bytes += entry.look().bytes();
-        let expires_at_ms = entry.look().expires_at_ms();
+        self.dirty_keys.record_insert(hash, entry.view().version());
+        self.heap_bytes += entry.view().bytes();
+        let expires_at_ms = entry.view().expires_at_ms();
         self.table.insert_new(hash, entry);
-        self.note_expiry(hash, 0, expires_at_ms);
+        self.update_expiry(hash, 0, expires_at_ms);
     }
 
     /// Takes the entry of `key` out. The checkpoint has its image before it leaves.
-    pub(super) fn leave(&mut self, key: &[u8]) -> Option<Entry> {
+    pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let entry = self.table.remove(hash, key)?;
         if let Some(capture) = &mut self.capture {
-            capture.before_change(hash, entry.look());
+            capture.before_change(hash, entry.view());
         }
-        self.heap_bytes -= entry.look().bytes();
-        self.volatile -= usize::from(entry.look().expires_at_ms() != 0);
-        self.volatile_hashes -= usize::from(is_volatile_hash(entry.look()));
+        self.heap_bytes -= entry.view().bytes();
+        self.volatile -= usize::from(entry.view().expires_at_ms() != 0);
+        self.volatile_hashes -= usize::from(is_volatile_hash(entry.view()));
         Some(entry)
     }
 
@@ -263,40 +266,40 @@ impl Database {
     }
 
     /// Takes over what another shard says of [`Database::removed_version`]. O(1).
-    pub fn note_removed(&mut self, key: &[u8], version: u64) {
+    pub fn merge_removed_version(&mut self, key: &[u8], version: u64) {
         self.tombstones.merge(slot_of(key), version);
     }
 
     /// Puts an entry (back) as it is, version included: loans coming home or coming in, and
     /// recovery. Its key is not in the table.
     pub fn put_entry(&mut self, entry: Entry) {
-        let hash = self.table.hash(entry.look().key());
-        self.enter(hash, entry);
+        let hash = self.table.hash(entry.view().key());
+        self.insert(hash, entry);
     }
 
     /// Takes an entry out to lend it: no change in the sense of versions.
     pub fn take_entry(&mut self, key: &[u8]) -> Option<Entry> {
-        self.leave(key)
+        self.unlink(key)
     }
 
     /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
     pub(super) fn clear(&mut self, version: u64) {
         self.tombstones.clear(version);
-        self.changes.lose();
+        self.dirty_keys.invalidate();
         self.volatile = 0;
         self.volatile_hashes = 0;
         self.heap_bytes = 0;
-        self.expiry = Expiry::default();
+        self.expiry = ExpiryIndex::default();
         let table = std::mem::replace(&mut self.table, Table::new(self.seed));
         if let Some(capture) = &mut self.capture {
-            capture.cleared(table);
+            capture.on_flush(table);
         }
     }
 
     /// The database came in the place of another: for WATCH each of its keys is another now.
-    pub(super) fn exchanged(&mut self, version: u64) {
+    pub(super) fn mark_swapped(&mut self, version: u64) {
         self.tombstones.merge_cleared(version);
-        self.changes.lose();
+        self.dirty_keys.invalidate();
     }
 
     /// What WATCH compares: changes whenever the key is changed, created or deleted, or falls due. It
@@ -309,7 +312,7 @@ impl Database {
             Some(entry) if !entry.is_expired(now_ms) => {
                 entry.version().max(self.tombstones.cleared_version())
             }
-            Some(entry) => later(removed, fallen_due(entry.version())),
+            Some(entry) => later(removed, expired_version(entry.version())),
             None => removed,
         }
     }
@@ -317,44 +320,44 @@ impl Database {
     /// [`Database::version_of`] in release 1d47c92, where an expired key ignored its slot's tombstone.
     pub fn legacy_version_of(&self, key: &[u8], now_ms: u64) -> u64 {
         match self.table.get(self.table.hash(key), key) {
-            Some(entry) if entry.is_expired(now_ms) => fallen_due(entry.version()),
+            Some(entry) if entry.is_expired(now_ms) => expired_version(entry.version()),
             _ => self.version_of(key, now_ms),
         }
     }
 
-    /// Keys that are past their expiry at `now_ms`, as far as `looks` looks bring them: 0 are left
+    /// Keys that are past their expiry at `now_ms`, as far as `budget` looks bring them: 0 are left
     /// where there may be more. One that is still there a while later comes again: its removal may
     /// have been refused.
-    pub fn take_due(&mut self, now_ms: u64, looks: &mut usize) -> Vec<Text> {
+    pub fn take_due(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
         let mut keys = Vec::new();
-        while let Some(due) = self.expiry.pop_due(now_ms, looks) {
+        while let Some(due) = self.expiry.pop_due(now_ms, budget) {
             let Some(entry) = self.table.find(due.hash, |entry| is_live(entry, &due)) else {
                 continue;
             };
             let key = Text::key(entry.key());
             let fields = entry.read::<Hash>().into_iter();
-            let fields = fields.flat_map(|hash| hash.due(now_ms)).take(*looks);
+            let fields = fields.flat_map(|hash| hash.due(now_ms)).take(*budget);
             let fields = fields.count();
             if fields == 0 && !entry.is_expired(now_ms) {
                 // The field that was to expire first is gone, or stays longer.
-                self.await_fields(&key.as_bytes(), false);
+                self.schedule_field_expiry(&key.as_bytes(), false);
                 continue;
             }
-            *looks -= fields;
+            *budget -= fields;
             keys.push(key);
-            let again_ms = now_ms.saturating_add(EXPIRE_AGAIN_MS);
-            self.expiry.push_at(again_ms, due);
+            let retry_ms = now_ms.saturating_add(EXPIRE_RETRY_MS);
+            self.expiry.push_at(retry_ms, due);
         }
         keys
     }
 
-    /// Notes when the next field of a hash expires. `first`: where it is earlier than the one that was noted.
+    /// Notes when the next field of a hash expires. `only_if_earlier`: where it is earlier than the one that was noted.
     /// O(1).
-    pub(super) fn await_fields(&mut self, key: &[u8], first: bool) {
+    pub(super) fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
         let hash = self.table.hash(key);
         let entry = self.table.slot(hash, key);
         let fields = entry.and_then(Slot::into_structure::<Hash>);
-        if let Some(at_ms) = fields.and_then(|fields| fields.note_expiry(first)) {
+        if let Some(at_ms) = fields.and_then(|fields| fields.schedule_expiry(only_if_earlier)) {
             self.push_due(Due { hash, at_ms });
         }
     }
@@ -363,18 +366,18 @@ impl Database {
         self.expiry.push(due);
         let table = &self.table;
         let is_live = |due: &Due| table.find(due.hash, |entry| is_live(entry, due)).is_some();
-        let ask = |dues: &[Due]| ask_for(table, dues);
-        self.expiry.sweep(self.volatile, ask, is_live);
+        let prefetch = |items: &[Due]| prefetch_due(table, items);
+        self.expiry.sweep(self.volatile, prefetch, is_live);
     }
 
     /// Accounts for a value that takes so many bytes more.
     #[inline]
-    pub(super) fn note_growth(&mut self, grown: isize) {
+    pub(super) fn add_heap_bytes(&mut self, grown: isize) {
         self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
     }
 
     /// Accounts for an expiry that was `before` and is `after`.
-    pub(super) fn note_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
+    pub(super) fn update_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
         self.volatile = self.volatile + (after != 0) as usize - (before != 0) as usize;
         if after != 0 && after != before {
             let at_ms = after;
@@ -384,22 +387,22 @@ impl Database {
 
     /// Begins a checkpoint with the present state, as database `db`. Ends one under way. Answers whether
     /// only what changed behind `since_version` will come; all does where that is not known.
-    pub(super) fn begin_capture(
+    pub(super) fn start_capture(
         &mut self,
         db: u8,
         since_version: Option<u64>,
         upto_version: u64,
     ) -> bool {
-        let changes = std::mem::replace(&mut self.changes, Changes::since(upto_version));
+        let changes = std::mem::replace(&mut self.dirty_keys, DirtyKeys::since(upto_version));
         // Of an empty database, nothing that was in it needs to be named.
         let changes = changes.take(since_version).filter(|_| !self.is_empty());
-        let is_part = changes.is_some();
+        let is_incremental = changes.is_some();
         let mut capture = Capture::new(db, upto_version, &self.table, &self.tombstones);
         if let Some(changes) = changes {
-            capture.leave_out(since_version, changes);
+            capture.set_incremental(since_version, changes);
         }
         self.capture = Some(Box::new(capture));
-        is_part
+        is_incremental
     }
 
     /// The next slice of the checkpoint. Answers whether it was the last.
@@ -444,20 +447,20 @@ pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
 }
 
 /// Asks for the memory of the entries that items speak of.
-fn ask_for(table: &Table, dues: &[Due]) {
-    dues.iter().for_each(|due| table.ask_for_bucket(due.hash));
-    dues.iter().for_each(|due| table.ask_for_entry(due.hash));
+fn prefetch_due(table: &Table, items: &[Due]) {
+    items.iter().for_each(|due| table.prefetch_bucket(due.hash));
+    items.iter().for_each(|due| table.prefetch_entry(due.hash));
 }
 
 /// Whether an entry still has the expiry that was noted.
-fn is_meant(entry: EntryRef<'_>, due: &Due) -> bool {
+fn matches_expiry(entry: EntryRef<'_>, due: &Due) -> bool {
     entry.expires_at_ms() == due.at_ms
 }
 
 /// The same, or whether it has a field that was noted.
 fn is_live(entry: EntryRef<'_>, due: &Due) -> bool {
-    let noted_ms = || entry.read::<Hash>()?.noted_ms();
-    is_meant(entry, due) || noted_ms() == Some(due.at_ms)
+    let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
+    matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
 }
 
 #[cfg(test)]
@@ -470,20 +473,20 @@ mod tests {
 
     /// Whoever watches a key that is due already sees no change where it goes, however it goes.
     #[test]
-    fn that_what_is_due_goes_is_no_change() {
+    fn removing_an_expired_key_keeps_its_version() {
         let removals: [fn(&mut Database); 4] = [
             |database| assert!(database.remove_expired(b"key", 9, 7)),
             |database| assert!(database.remove(b"key", 9, 7).is_none()),
-            |database| assert!(database.through(9, 7, |gate| gate.entry(b"key").is_none())),
+            |database| assert!(database.with_handle(9, 7, |handle| handle.entry(b"key").is_none())),
             |_| {},
         ];
         for remove in removals {
             let mut database = Database::new(0);
             let value = || Value::String(Text::value(b"value"));
             database.set(b"key", value(), 5, 1);
-            let there = database.version_of(b"key", 4);
+            let live = database.version_of(b"key", 4);
             let due = database.version_of(b"key", 5);
-            assert_ne!(there, due);
+            assert_ne!(live, due);
             remove(&mut database);
             assert_eq!(database.version_of(b"key", 9), due);
             // It came and went meanwhile.
@@ -494,15 +497,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_comes_again_until_it_is_gone() {
+    fn an_expired_key_is_returned_again_until_removed() {
         let mut database = Database::new(0);
         let due = |database: &mut Database, now_ms| database.take_due(now_ms, &mut 9).len();
         database.set(b"key", Value::String(Text::value(b"value")), 5, 1);
         assert_eq!(due(&mut database, 4), 0);
         // Buckets have a width.
-        for now_ms in [100, 100 + EXPIRE_AGAIN_MS] {
+        for now_ms in [100, 100 + EXPIRE_RETRY_MS] {
             assert_eq!(due(&mut database, now_ms), 1);
-            assert_eq!(due(&mut database, now_ms + EXPIRE_AGAIN_MS - 1), 0);
+            assert_eq!(due(&mut database, now_ms + EXPIRE_RETRY_MS - 1), 0);
         }
         assert!(database.remove_expired(b"key", 5, 2));
         assert_eq!(due(&mut database, 1 << 62), 0);
@@ -515,35 +518,35 @@ mod tests {
 
     /// Entries get a clock when they are touched while one is asked for, and keep the rest as it is.
     #[test]
-    fn clocks_come_with_touches() {
+    fn entries_get_a_clock_only_when_accessed_while_tracking() {
         let mut database = Database::new(0);
-        let begin_ms = 1_800_000_000_000;
+        let start_ms = 1_800_000_000_000;
         database.set_string(b"read", b"value", 1);
         database.set_string(b"left", b"value", 1);
-        database.touch(b"read", begin_ms);
-        assert_eq!(idle_s(&database, b"read", begin_ms), None);
-        database.record_accesses(Recording::Recency);
-        database.touch(b"read", begin_ms);
-        database.touch(b"absent", begin_ms);
-        let write = |gate: WriteHandle<'_>| gate.change_or_create_string(b"written").is_some();
-        assert!(database.through(begin_ms, 2, write));
-        let later_ms = begin_ms + 9000;
+        database.touch(b"read", start_ms);
+        assert_eq!(idle_s(&database, b"read", start_ms), None);
+        database.record_accesses(AccessTracking::Recency);
+        database.touch(b"read", start_ms);
+        database.touch(b"absent", start_ms);
+        let write = |handle: WriteHandle<'_>| handle.change_or_create_string(b"written").is_some();
+        assert!(database.with_handle(start_ms, 2, write));
+        let later_ms = start_ms + 9000;
         for (key, idle) in [("read", Some(9)), ("written", Some(9)), ("left", None)] {
             assert_eq!(idle_s(&database, key.as_bytes(), later_ms), idle, "{key}");
         }
-        assert!(database.through(later_ms, 3, write));
+        assert!(database.with_handle(later_ms, 3, write));
         assert_eq!(idle_s(&database, b"written", later_ms), Some(0));
         assert_eq!(database.version_of(b"read", 0), 1);
         let counted: usize = database.table().iter().map(EntryRef::bytes).sum();
         assert_eq!(database.entry_bytes(), counted);
         assert_eq!(
-            database.successor().accesses.recording(),
-            Recording::Recency
+            database.empty_like().accesses.tracking(),
+            AccessTracking::Recency
         );
     }
 
     #[test]
-    fn samples_are_of_what_is_asked_for() {
+    fn sampling_covers_all_keys_and_honours_the_volatile_filter() {
         let mut database = Database::new(0);
         assert!(database.sample(5, false, 1).is_empty() && database.sample(5, true, 1).is_empty());
         for n in 0..3000u64 {
@@ -555,16 +558,16 @@ mod tests {
             let value = Value::String(Text::int(n as i64));
             database.set(&n.to_le_bytes(), value, expires_at_ms, 1);
         }
-        let mut met = [HashSet::new(), HashSet::new()];
+        let mut seen = [HashSet::new(), HashSet::new()];
         for seed in 0..3000u64 {
             let seed = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
             for volatile in [false, true] {
                 let sample = database.sample(10, volatile, seed);
                 assert_eq!(sample.len(), 10);
                 assert!(!volatile || sample.iter().all(|entry| entry.expires_at_ms() != 0));
-                met[usize::from(volatile)].extend(sample.iter().map(|entry| entry.key()));
+                seen[usize::from(volatile)].extend(sample.iter().map(|entry| entry.key()));
             }
         }
-        assert!(met[0].len() > 2900 && met[1].len() == 60);
+        assert!(seen[0].len() > 2900 && seen[1].len() == 60);
     }
 }

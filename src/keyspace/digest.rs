@@ -12,51 +12,63 @@ use super::Keyspace;
 use super::entry::EntryRef;
 
 /// Parts into which the order of scans can be cut, as a power of two.
-const CUTS_MAX: u8 = 32;
+const PREFIX_BITS_MAX: u8 = 32;
 
-/// A slice of the order of scans: one of 2^`cuts` equal ones.
+/// A slice of the order of scans: one of 2^`prefix_bits` equal ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OrderSlice {
-    cuts: u8,
+    prefix_bits: u8,
     number: u32,
 }
 
 impl OrderSlice {
     /// Everything.
-    pub const WHOLE: OrderSlice = OrderSlice { cuts: 0, number: 0 };
+    pub const ALL: OrderSlice = OrderSlice {
+        prefix_bits: 0,
+        number: 0,
+    };
 
-    /// The slice that begins at `start`, which is the end of another or 0, one of 2^`cuts` or,
+    /// The slice that begins at `start`, which is the end of another or 0, one of 2^`prefix_bits` or,
     /// where none of those begins there, the largest smaller one.
-    pub fn beginning_at(start: u32, cuts: u8) -> OrderSlice {
-        let cuts = cuts.max(CUTS_MAX.saturating_sub(start.trailing_zeros() as u8));
-        let cuts = cuts.min(CUTS_MAX);
-        let number = (u64::from(start) >> (CUTS_MAX - cuts)) as u32;
-        OrderSlice { cuts, number }
+    pub fn starting_at(start: u32, prefix_bits: u8) -> OrderSlice {
+        let prefix_bits =
+            prefix_bits.max(PREFIX_BITS_MAX.saturating_sub(start.trailing_zeros() as u8));
+        let prefix_bits = prefix_bits.min(PREFIX_BITS_MAX);
+        let number = (u64::from(start) >> (PREFIX_BITS_MAX - prefix_bits)) as u32;
+        OrderSlice {
+            prefix_bits,
+            number,
+        }
     }
 
     /// Where the next slice begins; `None` behind the last one.
     pub fn end(self) -> Option<u32> {
-        let end = (u64::from(self.number) + 1) << (CUTS_MAX - self.cuts);
+        let end = (u64::from(self.number) + 1) << (PREFIX_BITS_MAX - self.prefix_bits);
         u32::try_from(end).ok()
     }
 
     /// One number that stands for it.
     pub fn code(self) -> u64 {
-        u64::from(self.cuts) << 32 | u64::from(self.number)
+        u64::from(self.prefix_bits) << 32 | u64::from(self.number)
     }
 
     /// The slice that a number stands for, if it does.
     pub fn of_code(code: u64) -> Option<OrderSlice> {
-        let (cuts, number) = (u8::try_from(code >> 32).ok()?, code as u32);
-        let is_one = cuts <= CUTS_MAX && u64::from(number) < 1 << cuts;
-        is_one.then_some(OrderSlice { cuts, number })
+        let (prefix_bits, number) = (u8::try_from(code >> 32).ok()?, code as u32);
+        let is_valid = prefix_bits <= PREFIX_BITS_MAX && u64::from(number) < 1 << prefix_bits;
+        is_valid.then_some(OrderSlice {
+            prefix_bits,
+            number,
+        })
     }
 
     /// First and last place.
-    pub fn places(self) -> (u64, u64) {
-        let width = u64::MAX.checked_shr(u32::from(self.cuts)).unwrap_or(0);
+    pub fn bounds(self) -> (u64, u64) {
+        let width = u64::MAX
+            .checked_shr(u32::from(self.prefix_bits))
+            .unwrap_or(0);
         let first = u64::from(self.number)
-            .checked_shl(64 - u32::from(self.cuts))
+            .checked_shl(64 - u32::from(self.prefix_bits))
             .unwrap_or(0);
         (first, first | width)
     }
@@ -83,29 +95,29 @@ impl Keyspace {
 
     /// Visits the entries of a slice with their databases, those past their expiry included. O(entries of the
     /// slice + a segment of each table).
-    pub fn each_of(&mut self, slice: OrderSlice, mut visit: impl FnMut(u8, EntryRef<'_>)) {
-        let (first, last) = slice.places();
+    pub fn for_each_in(&mut self, slice: OrderSlice, mut visit: impl FnMut(u8, EntryRef<'_>)) {
+        let (first, last) = slice.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
             let table = &mut database.table;
-            table.each_between(first, last, |entry| visit(db as u8, entry.look()));
+            table.for_each_between(first, last, |entry| visit(db as u8, entry.view()));
         }
     }
 
     /// Digest of the entries of a slice in `slots`, for replicas that compare. The digests of all slices of a cut
-    /// add up to that of [`OrderSlice::WHOLE`] at the same `turn`, any number: of a large value it
+    /// add up to that of [`OrderSlice::ALL`] at the same `round`, any number: of a large value it
     /// says which part counts. O(bytes of the slice + a segment of each table). Changes nothing.
-    pub fn digest_of(&mut self, slice: OrderSlice, slots: SlotRange, turn: u64) -> Digest {
+    pub fn digest_of(&mut self, slice: OrderSlice, slots: SlotRange, round: u64) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
-        let (first, last) = slice.places();
+        let (first, last) = slice.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
-            database.table.each_between(first, last, |mut entry| {
-                if !is_within(entry.look(), slots) {
+            database.table.for_each_between(first, last, |mut entry| {
+                if !is_within(entry.view(), slots) {
                     return;
                 }
-                let expires_at_ms = entry.look().expires_at_ms();
+                let expires_at_ms = entry.view().expires_at_ms();
                 digest += entry.change(|entry| {
-                    entry.lend(|key, value| {
-                        chunk::sample_digest(&mut bytes, db as u8, key, expires_at_ms, value, turn)
+                    entry.with_value(|key, value| {
+                        chunk::sample_digest(&mut bytes, db as u8, key, expires_at_ms, value, round)
                     })
                 });
             });
@@ -149,31 +161,36 @@ mod tests {
     }
 
     #[test]
-    fn slices_add_up_however_they_are_cut() {
+    fn slice_digests_add_up_for_any_slice_size() {
         for keys in [0, 1, 10, 5000] {
             let mut keyspace = filled(keys);
-            let whole = keyspace.digest_of(OrderSlice::WHOLE, SlotRange::ALL, 3);
-            assert_eq!(whole.entries(), keys);
-            for cuts in [0, 1, 5, 11] {
+            let total = keyspace.digest_of(OrderSlice::ALL, SlotRange::ALL, 3);
+            assert_eq!(total.entries(), keys);
+            for prefix_bits in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut slices) = (Digest::default(), Some(0), 0);
                 while let Some(at) = start {
                     // Finer here and there, as it is where slices took too long.
-                    let finer = u8::from(slices % 3 == 1 && cuts > 0);
-                    let slice = OrderSlice::beginning_at(at, cuts + finer);
+                    let finer = u8::from(slices % 3 == 1 && prefix_bits > 0);
+                    let slice = OrderSlice::starting_at(at, prefix_bits + finer);
                     assert_eq!(OrderSlice::of_code(slice.code()), Some(slice));
                     sum += keyspace.digest_of(slice, SlotRange::ALL, 3);
                     start = slice.end();
                     slices += 1;
                 }
-                assert_eq!(sum, whole, "{keys} keys in {slices} slices");
+                assert_eq!(sum, total, "{keys} keys in {slices} slices");
             }
         }
     }
 
     #[test]
     fn a_changed_key_changes_the_digest_of_its_slice_alone() {
-        let (mut keyspace, cuts) = (filled(1000), 4);
-        let slices: Vec<OrderSlice> = (0..16).map(|number| OrderSlice { cuts, number }).collect();
+        let (mut keyspace, prefix_bits) = (filled(1000), 4);
+        let slices: Vec<OrderSlice> = (0..16)
+            .map(|number| OrderSlice {
+                prefix_bits,
+                number,
+            })
+            .collect();
         let digests = |keyspace: &mut Keyspace| -> Vec<Digest> {
             slices
                 .iter()
@@ -191,10 +208,10 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_no_slice() {
+    fn invalid_slice_codes_are_rejected() {
         assert_eq!(OrderSlice::of_code(33 << 32), None);
         assert_eq!(OrderSlice::of_code(1 << 32 | 2), None);
-        let last = OrderSlice::beginning_at(u32::MAX, 0);
+        let last = OrderSlice::starting_at(u32::MAX, 0);
         assert_eq!(
             (last.end(), last.code()),
             (None, 32 << 32 | u64::from(u32::MAX))

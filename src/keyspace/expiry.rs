@@ -26,7 +26,7 @@ const SWEEP_EVERY: u32 = CHUNK as u32 / 4;
 /// Due times of keys. A key whose time was moved or that was deleted leaves a stale item behind;
 /// whoever takes an item looks at the key. Derived from the table, so no replica depends on it.
 #[derive(Default)]
-pub struct Expiry {
+pub struct ExpiryIndex {
     /// By the time from which they are to be looked at.
     buckets: BTreeMap<u64, VecDeque<Vec<Due>>>,
     len: usize,
@@ -51,29 +51,29 @@ struct Sweep {
     /// Chunks of that bucket that were not looked at.
     chunks: usize,
     /// Items that came since the last step.
-    came: u32,
+    inserted: u32,
 }
 
-impl Expiry {
+impl ExpiryIndex {
     /// Notes when a key falls due. O(log n) of the buckets, of which there are some hundred.
     pub fn push(&mut self, due: Due) {
         let left_ms = due.at_ms.saturating_sub(self.now_ms);
-        let look_ms = match left_ms {
+        let check_ms = match left_ms {
             ..NARROW_MS => due.at_ms.saturating_add(NARROWEST_MS) & !(NARROWEST_MS - 1),
             _ => due.at_ms & !((1 << (left_ms / 4).ilog2()) - 1),
         };
-        self.push_at(look_ms, due);
+        self.push_at(check_ms, due);
     }
 
-    /// Notes a key to be looked at from `look_ms` on.
-    pub fn push_at(&mut self, look_ms: u64, due: Due) {
+    /// Notes a key to be looked at from `check_ms` on.
+    pub fn push_at(&mut self, check_ms: u64, due: Due) {
         put(
-            self.buckets.entry(look_ms).or_default(),
+            self.buckets.entry(check_ms).or_default(),
             due,
             &mut self.bytes,
         );
         self.len += 1;
-        self.sweep.came += 1;
+        self.sweep.inserted += 1;
     }
 
     /// Bytes that the items take. O(1).
@@ -88,21 +88,21 @@ impl Expiry {
             state = state.wrapping_mul(0xD134_2543_DE82_EF95).wrapping_add(1);
             ((u128::from(state) * self.len as u128) >> 64) as usize
         };
-        let mut places: Vec<usize> = (0..count).map(|_| draw()).collect();
-        places.sort_unstable();
-        let (mut drawn, mut begin) = (Vec::with_capacity(count), 0);
-        let mut places = places.into_iter().peekable();
+        let mut indexes: Vec<usize> = (0..count).map(|_| draw()).collect();
+        indexes.sort_unstable();
+        let (mut sampled, mut start) = (Vec::with_capacity(count), 0);
+        let mut indexes = indexes.into_iter().peekable();
         for chunks in self.buckets.values() {
             // All but the last are full.
             let items = (chunks.len() - 1) * CHUNK + chunks.back().map_or(0, Vec::len);
-            while let Some(place) = places.next_if(|place| *place < begin + items) {
-                let within = place - begin;
+            while let Some(index) = indexes.next_if(|index| *index < start + items) {
+                let within = index - start;
                 let chunk = chunks.get(within / CHUNK);
-                drawn.extend(chunk.and_then(|chunk| chunk.get(within % CHUNK)).copied());
+                sampled.extend(chunk.and_then(|chunk| chunk.get(within % CHUNK)).copied());
             }
-            begin += items;
+            start += items;
         }
-        drawn
+        sampled
     }
 
     /// Items, stale ones included.
@@ -111,11 +111,11 @@ impl Expiry {
         self.len
     }
 
-    /// Takes an item that is due at `now_ms`, unless it takes more than `looks` items to find one:
+    /// Takes an item that is due at `now_ms`, unless it takes more than `budget` items to find one:
     /// 0 are left then. It may be stale.
-    pub fn pop_due(&mut self, now_ms: u64, looks: &mut usize) -> Option<Due> {
+    pub fn pop_due(&mut self, now_ms: u64, budget: &mut usize) -> Option<Due> {
         self.now_ms = now_ms;
-        while *looks > 0 {
+        while *budget > 0 {
             let mut first = self.buckets.first_entry()?;
             if *first.key() > now_ms {
                 return None;
@@ -130,7 +130,7 @@ impl Expiry {
             }
             let Some(due) = due else { continue };
             self.len -= 1;
-            *looks -= 1;
+            *budget -= 1;
             if due.at_ms <= now_ms {
                 return Some(due);
             }
@@ -140,15 +140,20 @@ impl Expiry {
     }
 
     /// Drops stale items of one chunk where there are more of them than the `live` keys account
-    /// for, and it is time for the next step. `prepare` sees them all before `is_live` is asked.
-    pub fn sweep(&mut self, live: usize, prepare: impl Fn(&[Due]), is_live: impl Fn(&Due) -> bool) {
-        if self.sweep.came < SWEEP_EVERY || self.len <= 2 * live + 2 * CHUNK {
+    /// for, and it is time for the next step. `prefetch` sees them all before `is_live` is asked.
+    pub fn sweep(
+        &mut self,
+        live: usize,
+        prefetch: impl Fn(&[Due]),
+        is_live: impl Fn(&Due) -> bool,
+    ) {
+        if self.sweep.inserted < SWEEP_EVERY || self.len <= 2 * live + 2 * CHUNK {
             return;
         }
-        self.sweep.came = 0;
+        self.sweep.inserted = 0;
         if self.sweep.chunks == 0 {
-            let behind = (Bound::Excluded(self.sweep.bucket), Bound::Unbounded);
-            let next = self.buckets.range(behind).next();
+            let after = (Bound::Excluded(self.sweep.bucket), Bound::Unbounded);
+            let next = self.buckets.range(after).next();
             let Some((bucket, chunks)) = next.or(self.buckets.first_key_value()) else {
                 return;
             };
@@ -162,7 +167,7 @@ impl Expiry {
         let mut chunk = chunks.pop_front().unwrap_or_default();
         let before = chunk.len();
         self.bytes -= bytes_of(&chunk);
-        prepare(&chunk);
+        prefetch(&chunk);
         chunk.retain(is_live);
         // A key that was lent and came home stands here twice.
         chunk.sort_unstable();
@@ -206,46 +211,46 @@ mod tests {
     /// Whatever lies ahead, each key comes once it is due and soon after, and no call looks at more
     /// than it may.
     #[test]
-    fn keys_come_when_they_are_due() {
-        let mut expiry = Expiry::default();
-        let begin_ms = 1_700_000_000_000;
-        expiry.pop_due(begin_ms, &mut 1);
+    fn items_are_popped_soon_after_they_are_due() {
+        let mut expiry = ExpiryIndex::default();
+        let start_ms = 1_700_000_000_000;
+        expiry.pop_due(start_ms, &mut 1);
         let ahead = |n: u64| [n, n * 7 % 1000, n * 997 % 5_000_000, 40_000][n as usize % 4];
         for n in 0..4000 {
-            expiry.push(due(n, begin_ms + ahead(n)));
+            expiry.push(due(n, start_ms + ahead(n)));
         }
-        let (mut now_ms, mut came, mut looked) = (begin_ms, 0, 0);
-        while came < 4000 {
-            let mut looks = 100;
-            while let Some(due) = expiry.pop_due(now_ms, &mut looks) {
+        let (mut now_ms, mut popped, mut visited) = (start_ms, 0, 0);
+        while popped < 4000 {
+            let mut budget = 100;
+            while let Some(due) = expiry.pop_due(now_ms, &mut budget) {
                 assert!(due.at_ms <= now_ms && now_ms - due.at_ms <= NARROWEST_MS + 50);
-                came += 1;
+                popped += 1;
             }
-            looked += 100 - looks;
-            if looks > 0 {
+            visited += 100 - budget;
+            if budget > 0 {
                 now_ms += 50;
             }
         }
         assert_eq!((expiry.len(), expiry.buckets.len()), (0, 0));
         assert_eq!(expiry.bytes(), 0);
-        assert!(looked < 4000 * 7, "{looked}");
+        assert!(visited < 4000 * 7, "{visited}");
     }
 
     /// A key whose expiry is moved again and again, or that is lent and comes home, takes no more
     /// room than a few chunks, and no step looks at more than one.
     #[test]
-    fn stale_items_go() {
-        let mut expiry = Expiry::default();
+    fn the_sweep_bounds_stale_items() {
+        let mut expiry = ExpiryIndex::default();
         for round in 0..100_000u64 {
             let last = round - round % 2;
             expiry.push(due(1, 3_600_000 + last));
-            let looks = std::cell::Cell::new(0);
+            let checks = std::cell::Cell::new(0);
             let is_live = |due: &Due| {
-                looks.set(looks.get() + 1);
+                checks.set(checks.get() + 1);
                 due.at_ms == 3_600_000 + last
             };
             expiry.sweep(1, |_| {}, is_live);
-            assert!(looks.get() <= CHUNK);
+            assert!(checks.get() <= CHUNK);
             assert!(expiry.len() <= 4 * CHUNK, "{} at {round}", expiry.len());
         }
         let chunks = expiry.buckets.values().flatten();
@@ -254,22 +259,22 @@ mod tests {
 
     /// Each item is drawn about as often as any other, however they are spread over the buckets.
     #[test]
-    fn samples_are_even() {
-        let mut expiry = Expiry::default();
+    fn sampling_is_uniform() {
+        let mut expiry = ExpiryIndex::default();
         for n in 0..2000u64 {
             let ahead = if n < 1500 { 1 << 40 } else { 1 << (n % 40) };
             expiry.push(due(n, ahead));
         }
         let mut counts = std::collections::HashMap::new();
-        let mut drawn = 0;
+        let mut sampled = 0;
         for seed in 0..40_000u64 {
             for due in expiry.sample(5, seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
                 *counts.entry(due).or_insert(0) += 1;
-                drawn += 1;
+                sampled += 1;
             }
         }
-        assert_eq!((counts.len(), drawn), (2000, 200_000));
+        assert_eq!((counts.len(), sampled), (2000, 200_000));
         assert!(counts.values().all(|count| (50..170).contains(count)));
-        assert!(Expiry::default().sample(5, 1).is_empty());
+        assert!(ExpiryIndex::default().sample(5, 1).is_empty());
     }
 }

@@ -5,8 +5,8 @@ use crate::value::chunk::{self, ChunkReader, EntryImage, Record};
 use crate::value::{ImageError, ImageReader, Value};
 
 use super::database::Database;
-use super::entry::{Entry, Marks};
-use super::{AHEAD, Keyspace};
+use super::entry::{Entry, EntryMeta};
+use super::{Keyspace, PREFETCH_BATCH};
 
 /// What a slice of a capture came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,13 +28,13 @@ impl Keyspace {
     ///
     /// To be called at the same position of the log on every shard, when no key is lent out nor
     /// borrowed, as for any mutation of all keys. O(databases).
-    pub fn begin_capture(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
-        let mut parts = 0;
+    pub fn start_capture(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
+        let mut incremental = 0;
         for (db, database) in self.databases.iter_mut().enumerate() {
-            let is_part = database.begin_capture(db as u8, since_version, upto_version);
-            parts |= u16::from(is_part) << db;
+            let is_incremental = database.start_capture(db as u8, since_version, upto_version);
+            incremental |= u16::from(is_incremental) << db;
         }
-        parts
+        incremental
     }
 
     /// Appends the next records of the image to `out`, a chunk, until that has about `limit`
@@ -50,7 +50,7 @@ impl Keyspace {
         {
             return Slice::None;
         }
-        chunk::begin_chunk(out);
+        chunk::start_chunk(out);
         let mut slice = Slice::Last;
         for database in &mut self.databases {
             if !database.capture_slice(limit, out) {
@@ -83,15 +83,15 @@ impl Keyspace {
     pub fn install_chunk<'c>(&mut self, bytes: &'c [u8]) -> Result<Option<&'c [u8]>, ImageError> {
         let mut reader = ChunkReader::new(bytes)?;
         // Entries whose buckets are being prefetched.
-        let (mut catalog, mut waiting) = (None, Vec::with_capacity(AHEAD));
+        let (mut catalog, mut pending) = (None, Vec::with_capacity(PREFETCH_BATCH));
         while let Some((record, _)) = reader.next_record()? {
             match record {
                 Record::Entry(image) => {
                     let (db, entry) = (database_of(image.db)?, entry_of(&image)?);
                     self.databases[db].prefetch_bucket(image.key);
-                    waiting.push((db, entry));
-                    if waiting.len() == AHEAD {
-                        self.put_entries(&mut waiting);
+                    pending.push((db, entry));
+                    if pending.len() == PREFETCH_BATCH {
+                        self.put_entries(&mut pending);
                     }
                 }
                 Record::Tombstones(tombs) => {
@@ -107,12 +107,12 @@ impl Keyspace {
                     self.databases[db].restore_tombstones(cleared_version, std::iter::empty());
                 }
                 Record::Catalog(image) => catalog = Some(image),
-                Record::Removed { .. } | Record::Kept(_) => {
+                Record::Removed { .. } | Record::Inherited(_) => {
                     return Err(ImageError("truncated image"));
                 }
             }
         }
-        self.put_entries(&mut waiting);
+        self.put_entries(&mut pending);
         Ok(catalog)
     }
 
@@ -136,18 +136,18 @@ impl Keyspace {
 }
 
 fn entry_of(image: &EntryImage<'_>) -> Result<Entry, ImageError> {
-    let marks = Marks {
+    let meta = EntryMeta {
         version: image.version,
         expires_at_ms: image.expires_at_ms,
         clock: None,
     };
     if let Some(bytes) = Value::string_of_image(image.value) {
-        return Ok(Entry::of_string(image.key, bytes, marks));
+        return Ok(Entry::of_string(image.key, bytes, meta));
     }
     let mut reader = ImageReader::new(image.value);
     let value = Value::read_image(&mut reader)?;
     match reader.rest().is_empty() {
-        true => Ok(Entry::new(image.key, value, marks)),
+        true => Ok(Entry::new(image.key, value, meta)),
         false => Err(ImageError("trailing bytes after a value")),
     }
 }

@@ -30,11 +30,11 @@ impl Lent {
     /// Puts a key into a keyspace that does not have it.
     pub fn put(self, keyspace: &mut Keyspace) {
         let database = keyspace.db_mut(self.db as usize);
-        database.note_removed(&self.key, self.removed_version);
+        database.merge_removed_version(&self.key, self.removed_version);
         match self.entry {
             Some(entry) => database.put_entry(entry),
             // It may have gone where it was.
-            None => database.changes.note_removal(&self.key),
+            None => database.dirty_keys.record_removal(&self.key),
         }
     }
 }

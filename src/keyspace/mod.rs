@@ -18,42 +18,42 @@
 mod access;
 mod capture;
 mod change_sink;
-mod changes;
 mod compact;
 mod database;
 mod digest;
+mod dirty_keys;
 mod entry;
 mod expiry;
 mod image;
 mod lent;
-mod partition;
 mod prefetch;
 mod propagation;
-mod reads;
+mod read_sample;
 mod reload;
 mod table;
 mod tombstones;
+mod unowned_keys;
 mod victims;
 mod write_handle;
 
-pub use access::Recording;
+pub use access::AccessTracking;
 pub use change_sink::{Change, ChangeSink, Event, Events};
 pub use compact::Compaction;
 pub use database::Database;
 pub use digest::OrderSlice;
-pub use entry::{Clock, Entry, EntryRef, Marks};
+pub use entry::{Clock, Entry, EntryMeta, EntryRef};
 pub use image::Slice;
 pub use lent::Lent;
-pub use partition::DropCursor;
-pub use prefetch::AHEAD;
+pub use prefetch::PREFETCH_BATCH;
 pub use propagation::Propagated;
 pub use table::{Hash64, SCAN_ORDER_BITS, Table};
-pub use victims::{Pool, Victim, Victims};
+pub use unowned_keys::DropCursor;
+pub use victims::{EvictionPool, Victim, Victims};
 pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 
 use crate::limits::DATABASES;
 
-use changes::Changes;
+use dirty_keys::DirtyKeys;
 
 /// The databases of one shard.
 pub struct Keyspace {
@@ -71,7 +71,7 @@ impl Keyspace {
 
     /// Stands in the place of a keyspace that is somewhere else, where nobody looks for a key: it
     /// has no databases.
-    pub const fn elsewhere() -> Self {
+    pub const fn placeholder() -> Self {
         Keyspace {
             databases: Vec::new(),
         }
@@ -93,7 +93,7 @@ impl Keyspace {
     }
 
     /// As [`Database::record_accesses`], in every database.
-    pub fn record_accesses(&mut self, recording: Recording) {
+    pub fn record_accesses(&mut self, recording: AccessTracking) {
         let databases = self.databases.iter_mut();
         databases.for_each(|database| database.record_accesses(recording));
     }
@@ -101,7 +101,7 @@ impl Keyspace {
     /// Takes everything out, leaving an empty keyspace with tables of the same order; a capture
     /// under way goes with it. O(databases).
     pub fn take(&mut self) -> Keyspace {
-        let empty = self.databases.iter().map(Database::successor).collect();
+        let empty = self.databases.iter().map(Database::empty_like).collect();
         Keyspace {
             databases: std::mem::replace(&mut self.databases, empty),
         }
@@ -109,9 +109,9 @@ impl Keyspace {
 
     /// The keyspace was loaded from a checkpoint of everything up to `version`: the next one need not say
     /// again what is in there.
-    pub fn loaded(&mut self, version: u64) {
+    pub fn mark_loaded(&mut self, version: u64) {
         for database in &mut self.databases {
-            database.changes = Changes::since(version);
+            database.dirty_keys = DirtyKeys::since(version);
         }
     }
 
@@ -120,8 +120,8 @@ impl Keyspace {
         if a != b {
             self.databases.swap(a, b);
             for db in [a, b] {
-                self.databases[db].exchanged(version);
-                sink.note_whole(Event::Swapped, db as u8);
+                self.databases[db].mark_swapped(version);
+                sink.record_database_event(Event::Swapped, db as u8);
             }
         }
     }

@@ -10,7 +10,7 @@ use super::table::Hash64;
 
 /// Commands that are looked ahead at a time: enough to overlap misses, few enough for the lines
 /// to be in the first-level cache when their turn comes.
-pub const AHEAD: usize = 16;
+pub const PREFETCH_BATCH: usize = 16;
 
 impl Database {
     /// Asks for where the entry of `key` is listed, and answers its hash for
@@ -18,27 +18,27 @@ impl Database {
     #[inline]
     pub fn prefetch_bucket(&self, key: &[u8]) -> Hash64 {
         let hash = self.table().hash(key);
-        self.table().ask_for_bucket(hash);
+        self.table().prefetch_bucket(hash);
         hash
     }
 
     /// Asks for the entry itself. O(1).
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
-        self.table().ask_for_entry(hash);
+        self.table().prefetch_entry(hash);
     }
 }
 
 impl Keyspace {
-    /// Prefetches the first [`AHEAD`] of these keys, each with its database.
+    /// Prefetches the first [`PREFETCH_BATCH`] of these keys, each with its database.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (u8, &'k [u8])>) {
-        let mut asked = [None; AHEAD];
-        for (place, (db, key)) in asked.iter_mut().zip(keys) {
+        let mut pending = [None; PREFETCH_BATCH];
+        for (slot, (db, key)) in pending.iter_mut().zip(keys) {
             let database = self.databases.get(usize::from(db));
-            *place = database.map(|database| (database, database.prefetch_bucket(key)));
+            *slot = database.map(|database| (database, database.prefetch_bucket(key)));
         }
-        for (database, hash) in asked.into_iter().flatten() {
+        for (database, hash) in pending.into_iter().flatten() {
             database.prefetch_entry(hash);
         }
     }

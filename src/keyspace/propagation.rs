@@ -1,7 +1,7 @@
 //! The buffer of encoded commands that propagate changes to Redis replicas.
 //!
 //! The runner (`command/runner.rs`) fills it after each command if the listener requests
-//! [`Events::PASSED_ON`](super::Events). `command/propagation.rs` defines the form for each command.
+//! [`Events::PROPAGATED`](super::Events). `command/propagation.rs` defines the form for each command.
 
 use crate::merge::Batch;
 use crate::resp::encode_command;
@@ -11,14 +11,14 @@ use crate::version::Version;
 #[derive(Debug, Default)]
 pub struct Propagated {
     bytes: Vec<u8>,
-    commands: Vec<Place>,
+    commands: Vec<CommandMeta>,
     /// Commands were dropped, so replicas need a full resync.
     has_overflowed: bool,
 }
 
 /// One of them.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct CommandMeta {
     /// The place in the log of the mutation that it belongs to.
     version: Version,
     db: u8,
@@ -44,10 +44,10 @@ impl Propagated {
         if self.bytes.len() as u64 <= bytes_max {
             return;
         }
-        let last = self.commands.last().map(|place| place.version);
-        let earlier = { &self.commands }.partition_point(|place| Some(place.version) < last);
-        let begin = earlier.checked_sub(1).map_or(0, |at| self.commands[at].end);
-        if (self.bytes.len() - begin) as u64 > bytes_max {
+        let last = self.commands.last().map(|meta| meta.version);
+        let earlier = { &self.commands }.partition_point(|meta| Some(meta.version) < last);
+        let start = earlier.checked_sub(1).map_or(0, |at| self.commands[at].end);
+        if (self.bytes.len() - start) as u64 > bytes_max {
             self.clear();
             self.has_overflowed = true;
         }
@@ -58,14 +58,14 @@ impl Propagated {
         encode_command(words, &mut self.bytes);
         let end = self.bytes.len();
         let version = Version(version);
-        self.commands.push(Place { version, db, end });
+        self.commands.push(CommandMeta { version, db, end });
     }
 
     /// Adds a command that is encoded already.
     pub fn put_encoded(&mut self, version: Version, db: u8, command: &[u8]) {
         self.bytes.extend_from_slice(command);
         let end = self.bytes.len();
-        self.commands.push(Place { version, db, end });
+        self.commands.push(CommandMeta { version, db, end });
     }
 
     pub fn clear(&mut self) {
@@ -79,22 +79,22 @@ impl Propagated {
         let version = self.version_at(at);
         let same = rest.iter();
         let count = same
-            .take_while(|place| Some(place.version) == version)
+            .take_while(|meta| Some(meta.version) == version)
             .count();
         (at..at + count).map(|number| {
-            let place = self.commands[number];
-            let begin = match number {
+            let meta = self.commands[number];
+            let start = match number {
                 0 => 0,
                 _ => self.commands[number - 1].end,
             };
-            (place.db, &self.bytes[begin..place.end])
+            (meta.db, &self.bytes[start..meta.end])
         })
     }
 }
 
 impl Batch for Propagated {
     fn version_at(&self, at: usize) -> Option<Version> {
-        self.commands.get(at).map(|place| place.version)
+        self.commands.get(at).map(|meta| meta.version)
     }
 }
 
@@ -104,11 +104,11 @@ mod tests {
 
     #[test]
     fn commands_stay_with_their_mutation() {
-        let mut passed = Propagated::default();
-        passed.put(7, 0, &[b"DEL", b"a"]);
-        passed.put(7, 3, &[b"DEL", b"b"]);
-        passed.put(9, 3, &[b"PING"]);
-        let of = |at: usize| -> Vec<(u8, &[u8])> { passed.mutation_at(at).collect() };
+        let mut propagated = Propagated::default();
+        propagated.put(7, 0, &[b"DEL", b"a"]);
+        propagated.put(7, 3, &[b"DEL", b"b"]);
+        propagated.put(9, 3, &[b"PING"]);
+        let of = |at: usize| -> Vec<(u8, &[u8])> { propagated.mutation_at(at).collect() };
         assert_eq!(
             of(0),
             [
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(of(2), [(3, &b"*1\r\n$4\r\nPING\r\n"[..])]);
         assert!(of(3).is_empty());
         assert_eq!(
-            [passed.version_at(1), passed.version_at(3)],
+            [propagated.version_at(1), propagated.version_at(3)],
             [Some(Version(7)), None]
         );
     }

@@ -26,13 +26,13 @@ impl Database {
                 continue;
             };
             image.clear();
-            entry.look().value().write_image(&mut image);
+            entry.view().value().write_image(&mut image);
             let value = Value::read_image(&mut ImageReader::new(&image));
-            let value = value.map_err(|why| format!("'{}': {why:?}", key.escape_ascii()))?;
-            let expires_at_ms = entry.look().expires_at_ms();
+            let value = value.map_err(|error| format!("'{}': {error:?}", key.escape_ascii()))?;
+            let expires_at_ms = entry.view().expires_at_ms();
             let grown = entry.change(|entry| entry.set(value, expires_at_ms));
-            self.note_growth(grown);
-            self.await_fields(&key, false);
+            self.add_heap_bytes(grown);
+            self.schedule_field_expiry(&key, false);
         }
         Ok(())
     }

@@ -12,12 +12,12 @@ const BLOCK_SLOTS: usize = 256;
 const BLOCKS: usize = SLOTS / BLOCK_SLOTS;
 
 /// Stands in a version for a key that was written last at that version and then fell due.
-const FALLEN_DUE: u64 = 1 << 63;
+const EXPIRED_BIT: u64 = 1 << 63;
 
 /// What stands for the absence of a key that was written last at `version` and fell due since. It
 /// follows from the entry, and not from when somebody removed it.
-pub(super) fn fallen_due(version: u64) -> u64 {
-    version | FALLEN_DUE
+pub(super) fn expired_version(version: u64) -> u64 {
+    version | EXPIRED_BIT
 }
 
 /// The later of two deletions. A key falls due after it was written and before anything else is.
@@ -44,7 +44,7 @@ pub(super) struct Tombstones {
 
 impl Tombstones {
     /// Notes that a key of `slot` was deleted. O(1).
-    pub fn note(&mut self, slot: u16, version: u64) {
+    pub fn record(&mut self, slot: u16, version: u64) {
         if self.blocks.is_empty() {
             self.blocks = vec![None; BLOCKS];
         }
@@ -57,7 +57,7 @@ impl Tombstones {
     pub fn merge(&mut self, slot: u16, version: u64) {
         let known = self.of(slot);
         if later(known, version) != known {
-            self.note(slot, version);
+            self.record(slot, version);
         }
     }
 

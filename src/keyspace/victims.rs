@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
-use crate::config::{Eviction, First};
-use crate::limits::{VICTIMS_KEPT_MS, VICTIMS_LOOKS};
+use crate::config::{Eviction, EvictionOrder};
+use crate::limits::{EVICTION_SCAN_KEYS, VICTIMS_VALID_MS};
 
 use super::{Clock, Database, EntryRef, Hash64, Keyspace};
 
@@ -17,7 +17,7 @@ const POOL_KEYS: usize = 16;
 #[derive(Debug, Clone)]
 pub struct Victim {
     /// The higher, the sooner it goes.
-    pub urgency: u64,
+    pub score: u64,
     pub db: u8,
     /// What goes free with it, in bytes.
     pub bytes: u64,
@@ -35,16 +35,16 @@ pub struct Victims {
 
 /// What one search leaves to the next.
 #[derive(Debug, Default)]
-pub struct Pool {
+pub struct EvictionPool {
     /// The most urgent one last.
-    drawn: Vec<Drawn>,
+    candidates: Vec<Candidate>,
     /// Keys whose removal may be on its way.
     chosen: HashMap<(u8, Hash64), Chosen>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Drawn {
-    urgency: u64,
+struct Candidate {
+    score: u64,
     db: u8,
     hash: Hash64,
 }
@@ -55,32 +55,32 @@ struct Chosen {
     at_ms: u64,
 }
 
-impl Pool {
-    fn draw(&mut self, drawn: Drawn) {
-        let is_known = |other: &Drawn| (other.db, other.hash) == (drawn.db, drawn.hash);
-        if self.drawn.iter().any(is_known) {
+impl EvictionPool {
+    fn offer(&mut self, candidate: Candidate) {
+        let is_known = |other: &Candidate| (other.db, other.hash) == (candidate.db, candidate.hash);
+        if self.candidates.iter().any(is_known) {
             return;
         }
-        let place = self
-            .drawn
-            .partition_point(|other| other.urgency < drawn.urgency);
-        if self.drawn.len() < POOL_KEYS {
-            self.drawn.insert(place, drawn);
-        } else if place > 0 {
+        let index = self
+            .candidates
+            .partition_point(|other| other.score < candidate.score);
+        if self.candidates.len() < POOL_KEYS {
+            self.candidates.insert(index, candidate);
+        } else if index > 0 {
             // The least urgent one goes.
-            self.drawn.rotate_left(1);
-            self.drawn.pop();
-            self.drawn.insert(place - 1, drawn);
+            self.candidates.rotate_left(1);
+            self.candidates.pop();
+            self.candidates.insert(index - 1, candidate);
         }
     }
 }
 
 impl Keyspace {
-    /// Looks for keys that free `bytes` bytes, as far as [`VICTIMS_LOOKS`] looks bring it. `next_seed`
+    /// Looks for keys that free `bytes` bytes, as far as [`EVICTION_SCAN_KEYS`] looks bring it. `next_seed`
     /// gives random numbers. O(looks).
     pub fn find_victims(
         &self,
-        pool: &mut Pool,
+        pool: &mut EvictionPool,
         eviction: &Eviction,
         bytes: u64,
         now_ms: u64,
@@ -93,7 +93,7 @@ impl Keyspace {
         pool.chosen.retain(|(db, hash), one| {
             let entry = self.find(*db, *hash);
             let is_same = entry.is_some_and(|entry| entry.version() == one.version);
-            is_same && now_ms.saturating_sub(one.at_ms) <= 2 * VICTIMS_KEPT_MS
+            is_same && now_ms.saturating_sub(one.at_ms) <= 2 * VICTIMS_VALID_MS
         });
         let count = |db: &Database| match policy.volatile {
             true => db.volatile(),
@@ -102,29 +102,35 @@ impl Keyspace {
         let all: usize = self.databases().map(count).sum();
         victims.none_left = all == 0;
         let samples = eviction.samples as usize;
-        let (mut looks, mut freed) = (VICTIMS_LOOKS, 0);
-        while freed < bytes && looks > 0 && all > 0 {
-            looks = looks.saturating_sub(samples);
+        let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
+        while freed < bytes && budget > 0 && all > 0 {
+            budget = budget.saturating_sub(samples);
             // As many keys of a database go as it has.
-            let (place, seed) = (next_seed() as usize % all, next_seed());
+            let (index, seed) = (next_seed() as usize % all, next_seed());
             let mut before = 0;
             let db = self.databases().position(|db| {
                 before += count(db);
-                place < before
+                index < before
             });
             let db = db.unwrap_or(0);
             let database = self.db(db);
             for (at, entry) in (0..).zip(database.sample(samples, policy.volatile, seed)) {
-                let drawn = Drawn {
-                    urgency: urgency(entry, policy.first, eviction, now_ms, seed.rotate_left(at)),
+                let candidate = Candidate {
+                    score: eviction_score(
+                        entry,
+                        policy.order,
+                        eviction,
+                        now_ms,
+                        seed.rotate_left(at),
+                    ),
                     db: db as u8,
                     hash: database.table().hash(entry.key()),
                 };
-                if !pool.chosen.contains_key(&(drawn.db, drawn.hash)) {
-                    pool.draw(drawn);
+                if !pool.chosen.contains_key(&(candidate.db, candidate.hash)) {
+                    pool.offer(candidate);
                 }
             }
-            let Some(Drawn { urgency, db, hash }) = pool.drawn.pop() else {
+            let Some(Candidate { score, db, hash }) = pool.candidates.pop() else {
                 continue;
             };
             let is_volatile = |entry: &EntryRef<'_>| entry.expires_at_ms() != 0;
@@ -136,7 +142,7 @@ impl Keyspace {
             pool.chosen.insert((db, hash), Chosen { version, at_ms });
             freed += entry.bytes() as u64;
             victims.found.push(Victim {
-                urgency,
+                score,
                 db,
                 bytes: entry.bytes() as u64,
                 version,
@@ -152,14 +158,22 @@ impl Keyspace {
 }
 
 /// How soon an entry is to go. Of one that has no clock nobody knows that it was touched since a policy asks.
-fn urgency(entry: EntryRef<'_>, first: First, eviction: &Eviction, now_ms: u64, seed: u64) -> u64 {
+fn eviction_score(
+    entry: EntryRef<'_>,
+    first: EvictionOrder,
+    eviction: &Eviction,
+    now_ms: u64,
+    seed: u64,
+) -> u64 {
     match first {
-        First::LeastRecentlyUsed => entry.clock().map_or(u64::MAX, |clock| clock.idle_s(now_ms)),
-        First::LeastFrequentlyUsed => {
+        EvictionOrder::LeastRecentlyUsed => {
+            entry.clock().map_or(u64::MAX, |clock| clock.idle_s(now_ms))
+        }
+        EvictionOrder::LeastFrequentlyUsed => {
             let uses = |clock: Clock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
             255 - u64::from(entry.clock().map_or(0, uses))
         }
-        First::Random => seed,
-        First::ShortestLived => u64::MAX - entry.expires_at_ms(),
+        EvictionOrder::Random => seed,
+        EvictionOrder::ShortestLived => u64::MAX - entry.expires_at_ms(),
     }
 }

@@ -2,21 +2,21 @@
 //!
 //! Every change stamps the key with the version, passes its old image to a running checkpoint, updates
 //! the expiry and byte counts, and records an event in the change sink. This module and the three
-//! steps below it (`Database::open`, `enter`, `leave`) do that for all commands.
+//! steps below it (`Database::prepare_write`, `insert`, `unlink`) do that for all commands.
 
 use std::ops::{Deref, DerefMut};
 
 use crate::slot::slot_of;
 use crate::value::{Kind, Structure, Text, Value};
 
-use super::access::Accesses;
+use super::access::AccessTracker;
 use super::capture::Capture;
 use super::change_sink::{ChangeSink, Event};
-use super::changes::Changes;
 use super::database::{Database, is_volatile_hash};
+use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, growth};
-use super::table::{Hash64, Position, Slot};
-use super::tombstones::fallen_due;
+use super::table::{EntryPosition, Hash64, Slot};
+use super::tombstones::expired_version;
 
 /// Changes keys of one database, on behalf of one command.
 pub struct WriteHandle<'g> {
@@ -38,8 +38,8 @@ pub struct EntryMut<'g> {
     version: u64,
     now_ms: u64,
     capture: Option<&'g mut Capture>,
-    accesses: &'g mut Accesses,
-    changes: &'g mut Changes,
+    accesses: &'g mut AccessTracker,
+    dirty_keys: &'g mut DirtyKeys,
     heap_bytes: &'g mut usize,
     volatile_hashes: &'g mut usize,
     sink: &'g mut ChangeSink,
@@ -102,7 +102,7 @@ impl<'g> WriteHandle<'g> {
     }
 
     #[inline]
-    fn entry_at(self, hash: Hash64, position: Position) -> Option<EntryMut<'g>> {
+    fn entry_at(self, hash: Hash64, position: EntryPosition) -> Option<EntryMut<'g>> {
         let database = self.database;
         Some(EntryMut {
             entry: database.table.slot_at(position)?,
@@ -111,7 +111,7 @@ impl<'g> WriteHandle<'g> {
             now_ms: self.now_ms,
             capture: database.capture.as_deref_mut(),
             accesses: &mut database.accesses,
-            changes: &mut database.changes,
+            dirty_keys: &mut database.dirty_keys,
             heap_bytes: &mut database.heap_bytes,
             volatile_hashes: &mut database.volatile_hashes,
             sink: self.sink,
@@ -129,11 +129,11 @@ impl<'g> WriteHandle<'g> {
     ) -> Option<(EntryMut<'g>, bool)> {
         let hash = self.database.table.hash(key);
         let table = &self.database.table;
-        let is_there = |position: &Position| {
+        let is_live = |position: &EntryPosition| {
             let entry = table.at(*position);
             entry.is_some_and(|entry| !entry.is_expired(self.now_ms))
         };
-        if let Some(position) = table.locate(hash, key).filter(is_there) {
+        if let Some(position) = table.locate(hash, key).filter(is_live) {
             return Some((self.entry_at(hash, position)?, false));
         }
         self.set(key, create(), 0);
@@ -167,25 +167,25 @@ impl<'g> WriteHandle<'g> {
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
         let hash = self.database.table.hash(key);
         let (version, now_ms) = (self.version, self.now_ms);
-        let Some(mut entry) = self.database.open(hash, key, version, now_ms) else {
-            let marks = self.database.marks(expires_at_ms, version, now_ms);
-            return self.create(hash, Entry::new(key, value, marks));
+        let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
+            let meta = self.database.new_meta(expires_at_ms, version, now_ms);
+            return self.create(hash, Entry::new(key, value, meta));
         };
-        let before_ms = entry.look().expires_at_ms();
-        let may_await = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
-        let was_volatile_hash = is_volatile_hash(entry.look());
+        let before_ms = entry.view().expires_at_ms();
+        let is_volatile = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
+        let was_volatile_hash = is_volatile_hash(entry.view());
         let grown = entry.change(|entry| entry.set(value, expires_at_ms));
-        self.database.volatile_hashes += usize::from(may_await);
+        self.database.volatile_hashes += usize::from(is_volatile);
         self.database.volatile_hashes -= usize::from(was_volatile_hash);
-        let fell_due = before_ms != 0 && before_ms <= self.now_ms;
-        self.sink.note_overwritten(self.db, key, fell_due);
+        let was_expired = before_ms != 0 && before_ms <= self.now_ms;
+        self.sink.record_overwrite(self.db, key, was_expired);
         if expires_at_ms != 0 {
-            self.sink.note(Event::ExpirySet, self.db, key);
+            self.sink.record(Event::ExpirySet, self.db, key);
         }
-        self.database.note_growth(grown);
-        self.database.note_expiry(hash, before_ms, expires_at_ms);
-        if may_await {
-            self.database.await_fields(key, false);
+        self.database.add_heap_bytes(grown);
+        self.database.update_expiry(hash, before_ms, expires_at_ms);
+        if is_volatile {
+            self.database.schedule_field_expiry(key, false);
         }
     }
 
@@ -196,31 +196,31 @@ impl<'g> WriteHandle<'g> {
         let hash = self.database.table.hash(key);
         let has_volatile_hashes = self.database.volatile_hashes != 0;
         let (version, now_ms) = (self.version, self.now_ms);
-        let Some(mut entry) = self.database.open(hash, key, version, now_ms) else {
-            let marks = self.database.marks(0, version, now_ms);
-            return self.create(hash, Entry::of_string(key, bytes, marks));
+        let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
+            let meta = self.database.new_meta(0, version, now_ms);
+            return self.create(hash, Entry::of_string(key, bytes, meta));
         };
-        let before_ms = entry.look().expires_at_ms();
-        let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.look());
+        let before_ms = entry.view().expires_at_ms();
+        let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.view());
         let grown = entry.change(|entry| entry.set_string(bytes));
         if was_volatile_hash {
             self.database.volatile_hashes -= 1;
         }
-        let fell_due = before_ms != 0 && before_ms <= self.now_ms;
-        self.sink.note_overwritten(self.db, key, fell_due);
-        self.database.note_growth(grown);
+        let was_expired = before_ms != 0 && before_ms <= self.now_ms;
+        self.sink.record_overwrite(self.db, key, was_expired);
+        self.database.add_heap_bytes(grown);
         if before_ms != 0 {
-            self.database.note_expiry(hash, before_ms, 0);
+            self.database.update_expiry(hash, before_ms, 0);
         }
     }
 
     fn create(&mut self, hash: Hash64, entry: Entry) {
-        let created = entry.look();
-        self.sink.note(Event::Created, self.db, created.key());
+        let created = entry.view();
+        self.sink.record(Event::Created, self.db, created.key());
         if created.expires_at_ms() != 0 {
-            self.sink.note(Event::ExpirySet, self.db, created.key());
+            self.sink.record(Event::ExpirySet, self.db, created.key());
         }
-        self.database.enter(hash, entry);
+        self.database.insert(hash, entry);
     }
 
     /// Sets the expiry of a key that is there; 0 takes it away, which changes nothing where there is
@@ -234,53 +234,55 @@ impl<'g> WriteHandle<'g> {
         if expires_at_ms == 0 && before_ms == 0 && !self.is_legacy {
             return true;
         }
-        let opened = self.database.open(hash, key, self.version, self.now_ms);
-        if let Some(mut entry) = opened {
+        let prepared = self
+            .database
+            .prepare_write(hash, key, self.version, self.now_ms);
+        if let Some(mut entry) = prepared {
             let grown = entry.change(|entry| entry.set_expiry(expires_at_ms));
             let event = match expires_at_ms {
-                0 => Event::ExpiryTaken,
+                0 => Event::ExpiryRemoved,
                 _ => Event::ExpirySet,
             };
-            self.sink.note(event, self.db, key);
-            self.database.note_growth(grown);
+            self.sink.record(event, self.db, key);
+            self.database.add_heap_bytes(grown);
         }
-        self.database.note_expiry(hash, before_ms, expires_at_ms);
+        self.database.update_expiry(hash, before_ms, expires_at_ms);
         true
     }
 
     /// Tells what else happened to a key that this mutation has changed, by its name in Redis.
     #[inline]
-    pub fn note_besides(&mut self, key: &[u8], name: &'static str) {
-        self.sink.note(Event::Besides(name), self.db, key);
+    pub fn record_secondary(&mut self, key: &[u8], name: &'static str) {
+        self.sink.record(Event::Secondary(name), self.db, key);
     }
 
     /// Some fields of a hash expire from now on, or at another time. To be called behind each change that may
-    /// have made that earlier. `first`: not where it was only made later. O(1).
-    pub fn await_fields(&mut self, key: &[u8], first: bool) {
-        self.database.await_fields(key, first);
+    /// have made that earlier. `only_if_earlier`: not where it was only made later. O(1).
+    pub fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
+        self.database.schedule_field_expiry(key, only_if_earlier);
     }
 
     /// Takes a key out. Answers with its entry, unless it was past its expiry: that such a key goes
     /// is no change, because it was absent. O(1).
     pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
-        self.take_out(key, Event::Removed)
+        self.remove_as(key, Event::Removed)
     }
 
     /// As [`WriteHandle::remove`]; it is told as `event`.
-    fn take_out(&mut self, key: &[u8], event: Event) -> Option<Entry> {
-        let entry = self.database.leave(key)?;
-        self.database.changes.note_removal(key);
+    fn remove_as(&mut self, key: &[u8], event: Event) -> Option<Entry> {
+        let entry = self.database.unlink(key)?;
+        self.database.dirty_keys.record_removal(key);
         let tombstones = &mut self.database.tombstones;
-        if entry.look().is_expired(self.now_ms) {
+        if entry.view().is_expired(self.now_ms) {
             match self.is_legacy {
-                true => tombstones.note(slot_of(key), self.version),
-                false => tombstones.merge(slot_of(key), fallen_due(entry.look().version())),
+                true => tombstones.record(slot_of(key), self.version),
+                false => tombstones.merge(slot_of(key), expired_version(entry.view().version())),
             }
-            self.sink.note(Event::Expired, self.db, key);
+            self.sink.record(Event::Expired, self.db, key);
             return None;
         }
-        tombstones.note(slot_of(key), self.version);
-        self.sink.note(event, self.db, key);
+        tombstones.record(slot_of(key), self.version);
+        self.sink.record(event, self.db, key);
         Some(entry)
     }
 
@@ -301,13 +303,13 @@ impl<'g> WriteHandle<'g> {
         let table = &self.database.table;
         let entry = table.get(table.hash(key), key);
         let is_same = entry.is_some_and(|entry| entry.version() == version);
-        is_same && self.take_out(key, Event::Evicted).is_some()
+        is_same && self.remove_as(key, Event::Evicted).is_some()
     }
 
     /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
     pub fn clear(&mut self) {
         self.database.clear(self.version);
-        self.sink.note_whole(Event::Flushed, self.db);
+        self.sink.record_database_event(Event::Flushed, self.db);
     }
 }
 
@@ -315,7 +317,7 @@ impl<'g> EntryMut<'g> {
     /// The structure that is the value, where it is one of this type.
     #[inline]
     pub fn read<K: Structure>(&self) -> Option<&K> {
-        self.entry.look().read()
+        self.entry.view().read()
     }
 
     /// The structure, for changing: marks the key as changed by this mutation. `None`, and nothing is
@@ -323,7 +325,7 @@ impl<'g> EntryMut<'g> {
     #[inline]
     pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
-        self.mark();
+        self.mark_written();
         ValueMut::new(self)
     }
 
@@ -337,25 +339,25 @@ impl<'g> EntryMut<'g> {
     /// As [`EntryMut::change`], of a string.
     #[inline]
     pub fn change_string(mut self) -> Option<StringMut<'g>> {
-        self.entry.look().string()?;
-        self.mark();
+        self.entry.view().string()?;
+        self.mark_written();
         Some(StringMut::new(self.entry, self.heap_bytes))
     }
 
     #[inline]
-    fn mark(&mut self) {
+    fn mark_written(&mut self) {
         self.stamp();
-        let key = self.entry.look().key();
-        self.sink.note(Event::Written, self.db, key);
+        let key = self.entry.view().key();
+        self.sink.record(Event::Written, self.db, key);
     }
 
     #[inline]
     fn stamp(&mut self) {
         if let Some(capture) = &mut self.capture {
-            capture.before_change(self.hash, self.entry.look());
+            capture.before_change(self.hash, self.entry.view());
         }
-        self.changes
-            .note_change(self.hash, self.entry.look().version());
+        self.dirty_keys
+            .record_change(self.hash, self.entry.view().version());
         let accesses = &mut self.accesses;
         let grown = accesses.stamp(&mut self.entry, self.version, self.now_ms);
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
@@ -380,7 +382,7 @@ impl<'g> StringMut<'g> {
     #[inline]
     fn new(entry: Slot<'g>, heap_bytes: &'g mut usize) -> Self {
         StringMut {
-            bytes_before: entry.look().bytes(),
+            bytes_before: entry.view().bytes(),
             entry,
             heap_bytes,
         }
@@ -389,7 +391,7 @@ impl<'g> StringMut<'g> {
     /// Puts another string in its place, which keeps the expiry.
     #[inline]
     pub fn assign(&mut self, text: Text) {
-        let expires_at_ms = self.entry.look().expires_at_ms();
+        let expires_at_ms = self.entry.view().expires_at_ms();
         let value = Value::String(text);
         self.entry.change(|entry| entry.set(value, expires_at_ms));
     }
@@ -404,7 +406,7 @@ impl<'g> StringMut<'g> {
 impl Drop for StringMut<'_> {
     #[inline]
     fn drop(&mut self) {
-        let grown = growth(self.bytes_before, self.entry.look().bytes());
+        let grown = growth(self.bytes_before, self.entry.view().bytes());
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
     }
 }

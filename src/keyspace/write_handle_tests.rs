@@ -6,7 +6,7 @@ use super::{ChangeSink, Database, Entry, EntryRef, Keyspace, WriteHandle};
 
 impl Database {
     /// Does `change` through the gate, as database 0.
-    pub fn through<T>(
+    pub fn with_handle<T>(
         &mut self,
         now_ms: u64,
         version: u64,
@@ -17,30 +17,34 @@ impl Database {
     }
 
     /// Looks at a key as a write does that may find nothing to change.
-    pub fn look(&mut self, key: &[u8], now_ms: u64, version: u64) {
-        self.through(now_ms, version, |gate| {
-            gate.entry(key);
+    pub fn lookup_for_write(&mut self, key: &[u8], now_ms: u64, version: u64) {
+        self.with_handle(now_ms, version, |handle| {
+            handle.entry(key);
         });
     }
 
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64, version: u64) {
-        self.through(0, version, |mut gate| gate.set(key, value, expires_at_ms));
+        self.with_handle(0, version, |mut handle| {
+            handle.set(key, value, expires_at_ms)
+        });
     }
 
     pub fn set_string(&mut self, key: &[u8], bytes: &[u8], version: u64) {
-        self.through(0, version, |mut gate| gate.set_string(key, bytes));
+        self.with_handle(0, version, |mut handle| handle.set_string(key, bytes));
     }
 
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64, version: u64) -> bool {
-        self.through(0, version, |mut gate| gate.set_expiry(key, expires_at_ms))
+        self.with_handle(0, version, |mut handle| {
+            handle.set_expiry(key, expires_at_ms)
+        })
     }
 
     pub fn remove(&mut self, key: &[u8], now_ms: u64, version: u64) -> Option<Entry> {
-        self.through(now_ms, version, |mut gate| gate.remove(key))
+        self.with_handle(now_ms, version, |mut handle| handle.remove(key))
     }
 
     pub fn remove_expired(&mut self, key: &[u8], now_ms: u64, version: u64) -> bool {
-        self.through(now_ms, version, |mut gate| gate.remove_expired(key))
+        self.with_handle(now_ms, version, |mut handle| handle.remove_expired(key))
     }
 }
 

@@ -12,12 +12,12 @@ pub const DESCRIPTORS_RESERVED_MAX: usize = 4096;
 
 /// Descriptors that an idle node holds (standard streams, databases, log segments, peer links), and those that
 /// each core adds (rings, wake-ups, listeners).
-const DESCRIPTORS_OF_NODE: usize = 40;
-const DESCRIPTORS_OF_CORE: usize = 8;
+const DESCRIPTORS_PER_NODE: usize = 40;
+const DESCRIPTORS_PER_CORE: usize = 8;
 
 /// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. A burst of connections exceeds
 /// its listener's share while it is queued for the handshake thread or for another core.
-pub const DESCRIPTORS_OF_PROBES: usize = 4;
+pub const DESCRIPTORS_FOR_PROBES: usize = 4;
 
 /// HTTP connections at a time. Each takes some 10 KB; a browser has six. One more closes the longest idle one.
 pub const HTTP_CONNECTIONS_MAX: usize = 1024;
@@ -38,7 +38,7 @@ impl DescriptorBudget {
     }
 
     /// Whether a new connection's descriptor leaves the reserve and `spare` more for others.
-    pub fn leaves(self, descriptor: i32, spare: usize) -> bool {
+    pub fn leaves_reserve(self, descriptor: i32, spare: usize) -> bool {
         descriptor as usize + spare + self.reserved() < self.limit
     }
 
@@ -60,7 +60,7 @@ impl DescriptorBudget {
     /// Unauthenticated connections on the peer port, of each of its two classes. A member begins as one, so they
     /// may use the reserve: a quarter of it together.
     pub fn unauthenticated_peers(self) -> usize {
-        super::PEER_STRANGERS_MAX.min(self.reserved() / 8)
+        super::PEER_UNAUTHENTICATED_MAX.min(self.reserved() / 8)
     }
 
     /// Table files of checkpoints that fjall keeps open: a quarter of the reserve, between fjall's minimum and its
@@ -71,8 +71,8 @@ impl DescriptorBudget {
 
     /// The largest `maxclients` of a node whose other listeners take `shares`. It may be 0.
     pub fn clients(self, cores: usize, shares: usize) -> usize {
-        let own = DESCRIPTORS_OF_NODE + DESCRIPTORS_OF_CORE * cores;
-        self.limit.saturating_sub(self.reserved() + own + shares)
+        let fixed = DESCRIPTORS_PER_NODE + DESCRIPTORS_PER_CORE * cores;
+        self.limit.saturating_sub(self.reserved() + fixed + shares)
     }
 }
 
@@ -87,8 +87,8 @@ mod tests {
             let shares = budget.http_descriptors() + budget.tls_handshakes();
             let clients = budget.clients(2, shares);
             assert!(clients > 0, "{limit}");
-            assert!(budget.leaves((clients + DESCRIPTORS_OF_NODE) as i32, shares));
-            assert!(!budget.leaves((limit - budget.reserved()) as i32, 0));
+            assert!(budget.leaves_reserve((clients + DESCRIPTORS_PER_NODE) as i32, shares));
+            assert!(!budget.leaves_reserve((limit - budget.reserved()) as i32, 0));
             assert!(budget.unauthenticated_peers() * 2 <= budget.reserved() / 4);
         }
         assert_eq!(DescriptorBudget { limit: 16 }.clients(1, 0), 0);

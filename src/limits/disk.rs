@@ -4,7 +4,7 @@
 /// spikes of a busy disk, and short enough to hand over leadership before clients time out.
 pub const DISK_STALL_MS: u64 = 3000;
 
-const _: () = assert!(DISK_STALL_MS < super::BATCH_PATIENCE_MS);
+const _: () = assert!(DISK_STALL_MS < super::BATCH_TIMEOUT_MS);
 
 /// How long a checkpoint waits for the log to be synced up to its index before it fails, in ms.
 pub const CHECKPOINT_LOG_SYNC_MS_MAX: u64 = 30_000;

@@ -1,6 +1,6 @@
 //! Limits of a partitioned cluster.
 
-use super::BATCH_PATIENCE_MS;
+use super::BATCH_TIMEOUT_MS;
 
 /// How often a node refreshes its map of the groups.
 pub const GOSSIP_MS: u64 = 1000;
@@ -10,7 +10,7 @@ pub const GOSSIP_TIMEOUT_MS: u64 = 500;
 
 /// A group that nobody has heard from for this long counts as down. A follower hears it second-hand, so its map is
 /// up to two intervals old.
-pub const GROUP_SILENT_MS: u64 = 4 * GOSSIP_MS;
+pub const GROUP_DOWN_AFTER_MS: u64 = 4 * GOSSIP_MS;
 
 /// Calls with forwarded commands that one node has in flight to one group. Below that, a command does not wait for
 /// another connection's; beyond it, load makes calls larger and not more.
@@ -27,7 +27,7 @@ pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
 
 /// How long a call with forwarded commands may stay unanswered, besides a millisecond for each so many bytes. The
 /// other group gives up first, unless it runs a long script.
-pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_PATIENCE_MS;
+pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_TIMEOUT_MS;
 pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
 
 /// How long such a call, or a proxied one, may stay unanswered once its leader is deposed. A leader that hands over
@@ -71,7 +71,7 @@ pub const CLAIM_VALID_MS: u64 = 3000;
 
 /// How long after its start a node that has bootstrapped a cluster stops at a claim. Later, the remains of an old
 /// cluster must not take down a new one at its addresses.
-pub const FOUNDED_LATELY_MS: u64 = 30_000;
+pub const RECENT_BOOTSTRAP_MS: u64 = 30_000;
 
 /// A forced recovery raises the epoch to a multiple of this, past those of any splits that its log has lost.
 pub const RECOVERY_EPOCHS: u32 = 100;
@@ -82,13 +82,13 @@ const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCHS);
 
 /// How long `--cluster-recover` listens for groups that it does not know of, and how long it tries to reach the others.
 pub const SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
-pub const SURVEY_MS_MAX: u64 = GROUP_SILENT_MS + GOSSIP_MS;
+pub const SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
 
 /// For how long a command that a split would change makes `RAFT SPLIT` require `FORCE`.
-pub const USE_RECENT_MS: u64 = 10 * 60 * 1000;
+pub const INCOMPATIBLE_USE_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// Names of such commands that `INFO` shows, of each kind.
-pub const USE_NAMES_MAX: usize = 16;
+pub const INCOMPATIBLE_NAMES_MAX: usize = 16;
 
 /// The share of `maxmemory` from which the log advises a split: new nodes have to hold all data once.
 pub const SPLIT_ADVICE_PERCENT: u64 = 70;

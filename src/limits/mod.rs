@@ -66,31 +66,31 @@ pub const USER_BYTES_MAX: usize = 64 * 1024;
 /// How long the answer to a wrong password is held back, in ms: no person minds, and who guesses gets two
 /// tries a second from a connection. With each other such answer that its machine waits for, as much more, up to
 /// what clients wait for.
-pub const WRONG_PASSWORD_MS: u64 = 500;
-pub const WRONG_PASSWORD_MS_MAX: u64 = 4000;
+pub const AUTH_FAILURE_DELAY_MS: u64 = 500;
+pub const AUTH_FAILURE_DELAY_MS_MAX: u64 = 4000;
 
 /// Bytes of an argument, and arguments, that are waited for from who has not given a password, as Redis.
-pub const STRANGERS_BULK_BYTES_MAX: usize = 16 * 1024;
-pub const STRANGERS_ARGS_MAX: usize = 10;
+pub const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
+pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 
 /// Clients' TLS handshakes under way at once; with one more, the oldest is given up. How long one may take, in ms:
 /// a few round trips around the world. Bytes of one that wait: certificates with all that stands behind them.
 pub const TLS_HANDSHAKES_MAX: usize = 1000;
-pub const TLS_HANDSHAKE_MS: u64 = 10_000;
+pub const TLS_HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
 pub const TLS_HANDSHAKE_BYTES_MAX: usize = 128 * 1024;
 
 /// Sessions of TLS 1.2 that are remembered, as Redis; those of TLS 1.3 are with their clients.
 pub const TLS_SESSIONS_MAX: usize = 20_480;
 
 /// Bytes of replies that are encrypted in one go: some 0.2 ms.
-pub const SEALED_BYTES_MAX: usize = 512 * 1024;
+pub const TLS_ENCRYPT_BYTES_MAX: usize = 512 * 1024;
 
 /// Longest inline command or protocol line in bytes, as Redis' `PROTO_INLINE_MAX_SIZE`.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 
 /// Most members that one command draws with repetition (`SRANDMEMBER key -n`). Redis has no bound
 /// here and answers until it is out of memory.
-pub const DRAWS_MAX: u64 = 4 * 1024 * 1024;
+pub const RANDOM_MEMBERS_MAX: u64 = 4 * 1024 * 1024;
 
 /// The latest expiry, in Unix ms: replies and RDB files have signed 64 bits for it.
 pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
@@ -107,7 +107,7 @@ pub const ENTRIES_IN_FLIGHT: usize = 1;
 /// Microseconds between an entry's local write and its commit from which the quorum is distant, and the entries in
 /// flight to such a quorum. A command then waits for 1/32 of a round trip on average before it is proposed.
 /// The simulation's links are near the bound, so that it changes between both ways.
-pub const DISTANT_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
+pub const DISTANT_QUORUM_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
 pub const ENTRIES_PIPELINED_MAX: usize = 16;
 
 /// Bytes of one log entry above which the Raft core starts the next one, so that followers and
@@ -124,7 +124,7 @@ pub const PROPOSAL_PART_BYTES: usize = match cfg!(feature = "sim") {
 
 /// Bytes that a cluster logs and replicates in a ms, at the very least, of one large value: for so much longer
 /// it is waited for.
-pub const LARGE_BYTES_PER_MS: u64 = 4096;
+pub const LARGE_VALUE_BYTES_PER_MS: u64 = 4096;
 
 /// Batches that one entry takes. Their number is 16 bits in the log, and a disk that stands still
 /// for seconds lets far more of them pile up.
@@ -132,40 +132,40 @@ pub const ENTRY_PARTS_MAX: usize = 4096;
 
 /// How long a batch or a read may wait for a leader, a quorum or word of its fate before its clients
 /// are told, in ms: several elections.
-pub const BATCH_PATIENCE_MS: u64 = 5000;
+pub const BATCH_TIMEOUT_MS: u64 = 5000;
 
 /// The same where it is known why a node cannot serve: it has no room, or is far behind. Long enough for a
 /// follower that is a little behind to answer all the same.
-pub const TROUBLE_PATIENCE_MS: u64 = 1000;
+pub const DEGRADED_TIMEOUT_MS: u64 = 1000;
 
 /// How long the reply to a write at `all` waits for the voters that do not have it yet, in ms, before
 /// its client is told that it does not know: above an election, below what clients wait for.
-pub const ALL_VOTERS_MS: u64 = 3000;
+pub const ALL_VOTERS_TIMEOUT_MS: u64 = 3000;
 
 /// How long the Raft core waits for a connection's WAIT, in ms, before it is asked again: until then
 /// it does not know that the connection is gone.
 pub const WAIT_ROUND_MS: u64 = 1000;
 
 /// After nodes that did not sync their logs, when they are asked again, in ms.
-pub const SYNC_AGAIN_MS: u64 = 100;
+pub const SYNC_RETRY_MS: u64 = 100;
 
 /// Batches of a core of which it is known where they went, for WAIT. For an older one a later place
 /// stands: WAIT then waits for more than it would have to.
-pub const WRITTEN_KEPT: usize = 1024;
+pub const BATCH_INDEXES_MAX: usize = 1024;
 
 /// Entries whose copies one call asks the leader for, at most; further ones are in the next.
-pub const COPIES_ASKED_MAX: usize = 64;
+pub const ACK_REQUEST_ENTRIES_MAX: usize = 64;
 
 /// How long the leader holds back its answer about copies that are not there yet, in ms: what comes
 /// in between is asked for with the next call.
-pub const COPIES_HELD_MS: u64 = 50;
+pub const ACK_LONG_POLL_MS: u64 = 50;
 
 /// After a refused call to the leader, or a failed round for a read index, when to try again, in ms.
-pub const FORWARD_AGAIN_MS: u64 = 20;
+pub const FORWARD_RETRY_MS: u64 = 20;
 
 /// How much fresher, in ms, what a node has must be than the other cores know before they are told:
 /// they would all be woken by every round for a read index, and only bounded reads ask.
-pub const FRESH_TOLD_MS: u64 = 10;
+pub const FRESHNESS_BROADCAST_MS: u64 = 10;
 
 /// Bytes of one log segment file.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
@@ -180,9 +180,9 @@ pub const LOG_RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The same of a node that is alone: only what is about to be applied. Also the least under `maxmemory`, of
 /// which it is a sixteenth at most.
-pub const LOG_RECENT_BYTES_LEAST: usize = 2 * 1024 * 1024;
+pub const LOG_RECENT_BYTES_MIN: usize = 2 * 1024 * 1024;
 
-const _: () = assert!(LOG_RECENT_BYTES_LEAST >= 2 * ENTRY_BYTES_SOFT);
+const _: () = assert!(LOG_RECENT_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
 
 /// Bytes above which what queued behind a log write is split over several writes: large enough
 /// for the disk's full speed, small enough that the first in the queue is not held up.
@@ -194,15 +194,15 @@ pub const LOG_FRAME_BYTES_SMALL: usize = 512;
 
 /// Bytes up to which a core may stand still for a frame, see `rt::blocking`: a fraction of a
 /// millisecond for a disk that is quick.
-pub const LOG_FRAME_BYTES_STANDING: usize = 256 * 1024;
+pub const INLINE_SYNC_BYTES_MAX: usize = 256 * 1024;
 
 /// What a durable write usually takes, at most, for a core to stand still for the next, in us: what
 /// comes meanwhile waits no longer than for a busy neighbour.
-pub const STANDING_US_MAX: u64 = 500;
+pub const INLINE_SYNC_US_MAX: u64 = 500;
 
 /// For how long after something that did not have to wait for the log a core does not stand still for
 /// it, in ms.
-pub const STANDING_AFTER_MS: u64 = 100;
+pub const INLINE_SYNC_COOLDOWN_MS: u64 = 100;
 
 /// Bytes above which a log write leaves the executor for the helper thread, and above which write
 /// buffers are given back: only single huge commands get there.
@@ -212,7 +212,7 @@ pub const LOG_FRAME_BYTES_LARGE: usize = 16 * 1024 * 1024;
 pub const LOG_RESERVE_BYTES: u64 = 1024 * 1024;
 
 /// How often a log that has no room looks whether there is some, in ms.
-pub const LOG_ROOM_AGAIN_MS: u64 = 250;
+pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
 
 /// Emptied segment files kept for reuse; further ones are deleted.
 pub const LOG_SPARES_MAX: usize = 4;
@@ -242,7 +242,7 @@ pub const OUTPUT_BYTES_PAUSE: usize = 4 * 1024 * 1024;
 
 /// Reads of a new connection that may be under way to other cores or the log, until the size of its
 /// replies is known. Twice as many may follow each that is small.
-pub const READS_FIRST: usize = 4;
+pub const READ_WINDOW_INITIAL: usize = 4;
 
 /// Bytes of replies that are written in a microsecond, about, where they are large.
 pub const REPLY_BYTES_PER_US: u64 = 4096;
@@ -255,63 +255,63 @@ pub const INPUT_BYTES_PAUSE: usize = 1024 * 1024;
 /// Time of commands in one turn of a core, in nanoseconds, after which the rest waits for the next:
 /// heartbeats, other connections and the log have theirs in between. Above what 50 clients with
 /// pipelines of 64 ask for at a time.
-pub const TURN_COMMANDS_NS: u64 = 2_000_000;
+pub const ITERATION_BUDGET_NS: u64 = 2_000_000;
 
 /// Writes that one core takes in a turn, for the same reason: they run later, and are not timed here.
-pub const TURN_WRITES_MAX: usize = 16 * 1024;
+pub const ITERATION_WRITES_MAX: usize = 16 * 1024;
 
 /// How long a connection that the node closes is received from at most, in ms, so that its client
 /// reads the last reply: the kernel throws that away where something comes that nobody takes.
 pub const LINGER_MS: u64 = 30_000;
 
 /// It ends sooner when nothing came for so long, in ms.
-pub const LINGER_SILENCE_MS: u64 = 2000;
+pub const LINGER_IDLE_MS: u64 = 2000;
 
 /// Connections of one core that are only there to read why they are not served, or not any more, at a
 /// time; others are closed without waiting for that.
-pub const TURNED_AWAY_MAX: usize = 128;
+pub const REJECTED_LINGERING_MAX: usize = 128;
 
 /// Bytes of a string from which `GET` sends it from the keyspace, without a copy: below, a copy costs less than the
 /// reference and the vectored send.
 pub const SHARED_BYTES_MIN: usize = 8 * 1024;
 
 /// After how many ms of silence a connection's buffers are given back.
-pub const BUFFERS_KEPT_MS: u64 = 2000;
+pub const BUFFER_IDLE_MS: u64 = 2000;
 
 /// How far a core's share of the memory of all connections may be off, in bytes: what spares it an
 /// atomic operation a turn.
-pub const CLIENT_BYTES_UNTOLD: usize = 1024 * 1024;
+pub const CLIENT_MEMORY_SLACK_BYTES: usize = 1024 * 1024;
 
 /// Calls of an embedding application that one core works on at a time; the rest wait in their
 /// futures. As deep as one connection's pipeline, which fills any batch.
-pub const CALLS_UNDER_WAY_MAX: usize = REPLIES_OUTSTANDING_MAX;
+pub const CALLS_IN_FLIGHT_MAX: usize = REPLIES_OUTSTANDING_MAX;
 
 /// Calls that one core takes over in a turn: what keeps a turn at a millisecond or two.
-pub const CALLS_TAKEN_PER_TURN_MAX: usize = 1024;
+pub const CALLS_PER_ITERATION_MAX: usize = 1024;
 
 /// Sessions of an application on one core: a handle each, so more are a mistake.
 pub const SESSIONS_MAX: usize = 1 << 20;
 
-const _: () = assert!(CALLS_UNDER_WAY_MAX + SESSIONS_MAX < 1 << 24);
+const _: () = assert!(CALLS_IN_FLIGHT_MAX + SESSIONS_MAX < 1 << 24);
 
 /// Calls of one session that its core takes over before they can be carried out: enough for a
 /// turn, little enough that a dropped future usually still takes its call back.
-pub const SESSION_CALLS_TAKEN_MAX: usize = 1024;
+pub const SESSION_CALLS_DEQUEUED_MAX: usize = 1024;
 
 /// Keys that one shard looks at in a turn for whether they have expired, and proposes to remove at
 /// most: well below a millisecond, here and where they are removed.
-pub const EXPIRE_LOOKS: usize = 512;
+pub const EXPIRE_SCAN_KEYS: usize = 512;
 
 /// The same with a backlog, when it grows with the commands since the last look.
-pub const EXPIRE_LOOKS_MAX: usize = 8192;
+pub const EXPIRE_SCAN_KEYS_MAX: usize = 8192;
 
 /// After how many ms the removal of an expired key is proposed again that is still there: the
 /// proposal may have been refused, as before a leader is known.
-pub const EXPIRE_AGAIN_MS: u64 = 1000;
+pub const EXPIRE_RETRY_MS: u64 = 1000;
 
 /// Elements up to which a table or a collection is freed by whoever drops it, in some 0.1 ms; a
 /// larger one is handed to a thread ([`crate::rt::discard`]).
-pub const FREED_HERE_MAX: usize = 1024;
+pub const INLINE_FREE_ELEMENTS_MAX: usize = 1024;
 
 /// Bytes and entries of a stream's block, whatever `stream-node-max-bytes` and `-entries` say: an id is
 /// found by walking through its block. An entry that is larger has a block of its own.
@@ -348,17 +348,17 @@ pub const CLOCK_DRIFT_PERMILLE: u32 = 10;
 
 /// How late a core may serve its timers, in ms, before the time counts as one in which it stood still:
 /// above a turn of a busy core, below a heartbeat.
-pub const CORE_LATE_MS: u64 = 20;
+pub const CORE_STALL_MS: u64 = 20;
 
 /// How long a leader may be busy with one thing, in ms, before its followers take it for lost: longer
 /// than commands over a large keyspace take, shorter than what waits for a leader is patient.
 pub const LEADER_BUSY_MS_MAX: u64 = 4000;
 
-const _: () = assert!(LEADER_BUSY_MS_MAX < BATCH_PATIENCE_MS);
+const _: () = assert!(LEADER_BUSY_MS_MAX < BATCH_TIMEOUT_MS);
 
 /// How long a node that stops waits until another one leads, in ms: one that was just started takes the lead
 /// after an election timeout, and has to be elected.
-pub const LEAVE_MS_MAX: u64 = 1500;
+pub const SHUTDOWN_TRANSFER_TIMEOUT_MS: u64 = 1500;
 
 /// Payload bytes of one AppendEntries request: a few entries at their soft limit, little enough
 /// that a heartbeat behind it does not wait for long.
@@ -403,11 +403,11 @@ pub const LAGGING_CHECKPOINTS_MAX: usize = 4;
 
 /// How long in ms a complete checkpoint may take to become known to the Raft core, before the log
 /// is left to the next one.
-pub const CHECKPOINT_KNOWN_MS_MAX: u64 = 5000;
+pub const CHECKPOINT_REGISTER_TIMEOUT_MS: u64 = 5000;
 
 /// For how many leases a follower that does not answer still counts as one that can be reached:
 /// one that takes a checkpoint is busy.
-pub const FOLLOWER_HEARD_LEASES: u32 = 4;
+pub const FOLLOWER_REACHABLE_LEASES: u32 = 4;
 
 /// How long in ms a promotion waits for its learner to catch up: for one that was just added to a
 /// group of moderate size. One that takes a large checkpoint is promoted later.
@@ -418,10 +418,10 @@ pub const CATCH_UP_MS_MAX: u64 = 60_000;
 pub const MEMBERSHIP_CHANGE_MS_MAX: u64 = 10_000;
 
 /// Configuration files within files, at most: a circle of includes ends here.
-pub const INCLUDES_DEEP_MAX: usize = 16;
+pub const INCLUDE_DEPTH_MAX: usize = 16;
 
 /// Wrong lines of configuration that one message repeats: somebody may have named another file.
-pub const REFUSALS_SHOWN_MAX: usize = 100;
+pub const CONFIG_ERRORS_MAX: usize = 100;
 
 /// Different error codes counted by name, at most, as Redis. Codes are the server's own words, but
 /// a script may make up any.
@@ -452,7 +452,7 @@ pub const CHECKPOINT_RUN_BYTES_MIN: usize = 4 * 1024 * 1024;
 pub const CHECKPOINT_RUN_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// What is in use divided by this is the memory of a run.
-pub const CHECKPOINT_RUN_PART: u64 = 32;
+pub const CHECKPOINT_RUN_DIVISOR: u64 = 32;
 
 /// Layers that a checkpoint may have on its base. A load reads all of them side by side, and sweeping
 /// them away must stay below what the store keeps free for it (`checkpoint/database.rs`).
@@ -460,7 +460,7 @@ pub const CHECKPOINT_LAYERS_MAX: usize = 16;
 
 /// Layers of a checkpoint together take at most the size of its base divided by this, before the next
 /// is whole again: that much of the disk may be rows that no longer count.
-pub const CHECKPOINT_LAYERS_PART: u64 = 2;
+pub const CHECKPOINT_LAYERS_DIVISOR: u64 = 2;
 
 /// Bytes of removed keys that one database of a shard remembers for the next checkpoint: some
 /// 400,000 keys. That one is whole where more go.
@@ -483,10 +483,10 @@ pub const CHECKPOINT_PIECE_BYTES: usize = 512 * 1024;
 
 /// Chunks of an image that wait for one shard of a running node that is given it: one is taken
 /// over while the next is read.
-pub const CHECKPOINT_SUPPLY_CHUNKS: usize = 4;
+pub const CHECKPOINT_INSTALL_CHUNKS: usize = 4;
 
 /// Connections opened or closed that wait for an application that watches them: it looks ten times a second.
-pub const COMINGS_MAX: usize = 100_000;
+pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 
 /// Bytes of the change feed that cores have noted and its thread has not written. Where its disk is as slow as
 /// that, or one entry changes as much, the feed begins anew behind it, and says so.
@@ -501,18 +501,18 @@ pub const CHANGES_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub const CHANGES_READ_BYTES: usize = 64 * 1024;
 
 /// Bytes of an RDB file that wait for the client who asked for it, before the thread that writes it waits.
-pub const FEED_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const RDB_BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes of the stream for replicas of Redis that go at a time, once nobody needs them.
-pub const STREAM_BLOCK_BYTES: usize = 16 * 1024;
+pub const BACKLOG_BLOCK_BYTES: usize = 16 * 1024;
 
 /// Bytes of it that a replica is sent at a time: enough to keep a socket busy.
-pub const STREAM_TAKE_BYTES: usize = 256 * 1024;
+pub const BACKLOG_SEND_BYTES: usize = 256 * 1024;
 
 /// How often a replica of Redis is shown that this node lives, in ms, and how long it may be silent, as in Redis. It
 /// says every second how far it is.
 pub const REPLICA_PING_MS: u64 = 10_000;
-pub const REPLICA_SILENCE_MS: u64 = 60_000;
+pub const REPLICA_TIMEOUT_MS: u64 = 60_000;
 
 /// Pieces of an image that wait to be sent to a follower: one is sent while the next is read.
 pub const CHECKPOINT_EXPORT_PIECES: usize = 4;
@@ -521,11 +521,11 @@ const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_PIECE_BYTES);
 const _: () = assert!(CAPTURE_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
 /// How long a follower waits for its leader's word on which members are there, in ms: about an election.
-pub const PRESENCE_PATIENCE_MS: u64 = 300;
+pub const PRESENCE_TIMEOUT_MS: u64 = 300;
 
 /// Names that a core forgets in a turn, of those that connections listened to which are gone, or that are
 /// tracked and have no room: some 0.5 ms.
-pub const FORGOTTEN_PER_TURN_MAX: usize = 1024;
+pub const CLEANUP_PER_ITERATION_MAX: usize = 1024;
 
 /// Bytes that a node remembers for `CLIENT TRACKING` of who has read what: several readers for each of a
 /// million keys, which is what `tracking-table-max-keys` is by default. That counts neither readers nor the
@@ -534,7 +534,7 @@ pub const TRACKED_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// How often connections that track are told to forget everything while their node hears no leader: what they
 /// keep is never much older than what the node itself would answer.
-pub const TRACKING_CUT_OFF_MS: u64 = 1000;
+pub const TRACKING_LEADERLESS_FLUSH_MS: u64 = 1000;
 
 /// Members of a cluster, learners included: each is one more copy that the leader sends, and more
 /// voters than a handful only make commits slower.
@@ -556,18 +556,18 @@ const _: () = assert!(SAMPLE_BYTES.is_multiple_of(SAMPLE_ELEMENTS));
 pub const DIGEST_SWEEP_MS_MIN: u64 = 1000;
 
 /// How long in ms a leader waits for the entry that carries a digest before it asks for another.
-pub const DIGEST_POINT_MS_MAX: u64 = 5000;
+pub const DIGEST_ENTRY_TIMEOUT_MS: u64 = 5000;
 
 /// Time in ms after which a leader asks the members again which versions they speak, while the
 /// cluster's may rise, and after which it takes a change of the catalog for lost.
-pub const VERSIONS_ASKED_MS: u64 = 1000;
+pub const VERSION_POLL_MS: u64 = 1000;
 
 /// Time in ms between two comparisons of digests.
 pub const DIGEST_COMPARE_MS: u64 = 1000;
 
 /// Digests that a node keeps: of a minute and a half, so that a follower which is as far behind can
 /// still be compared.
-pub const DIGESTS_KEPT: usize = 1024;
+pub const DIGESTS_RETAINED: usize = 1024;
 
 /// Keys that a walk for the keys of a slot meets in one turn of a core: some 0.1 ms.
 pub const SLOT_SCAN_KEYS: usize = 1000;

@@ -9,9 +9,9 @@ pub const PEER_FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + 1024 * 1024 * 1024;
 const _: () = assert!(PEER_FRAME_BYTES_MAX < u32::MAX as usize);
 
 /// Bytes of the replies that go to another node in one answer; a single larger one still goes alone.
-pub const PEER_ANSWER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub const PEER_RESPONSE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-const _: () = assert!(PEER_ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX);
+const _: () = assert!(PEER_RESPONSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 
 /// Bytes of a vote or a heartbeat, which are a few dozen.
 pub const PEER_VOTE_BYTES_MAX: usize = 64 * 1024;
@@ -37,12 +37,12 @@ pub const READ_ROUND_TRIPS: u32 = 4;
 
 /// For how long a voter that could not be asked whom it follows is not asked again, in ms: one of an
 /// older version ends the connection at that question.
-pub const READ_ROUND_REST_MS: u64 = 10_000;
+pub const READ_ROUND_BACKOFF_MS: u64 = 10_000;
 
 /// How long the word that an entry is committed waits for another entry to travel with, where its
 /// receiver asks for nothing: longer than a busy leader's next entry takes, and no more than its
 /// followers' state may be behind.
-pub const PEER_COMMIT_WORD_MS: u64 = 2;
+pub const PEER_COMMIT_DELAY_MS: u64 = 2;
 
 /// How long ago a node has asked this one for something at most, for it to be told of commits at
 /// once.
@@ -61,14 +61,14 @@ const _: () = assert!(PEER_APPEND_BYTES_IN_FLIGHT <= PEER_SERVED_BYTES_MAX);
 pub const PEER_CHECKPOINT_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 /// How long a checkpoint that came only in part is kept for a sender that goes on with it, in ms.
-pub const PEER_CHECKPOINT_KEPT_MS: u64 = 10 * 60 * 1000;
+pub const PEER_CHECKPOINT_RESUME_MS: u64 = 10 * 60 * 1000;
 
 /// Connections from peers at a time: a few lanes of each member, and what a restart leaves behind.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 
 /// Connections that have not yet shown that they know the secret; further ones are dropped. As many again of
 /// those that come from where members were.
-pub const PEER_STRANGERS_MAX: usize = 64;
+pub const PEER_UNAUTHENTICATED_MAX: usize = 64;
 
 /// Addresses at which members were, that are remembered: some for each member a cluster may have.
 pub const PEER_ADDRESSES_MAX: usize = 256;
@@ -79,7 +79,7 @@ pub const PEER_BACKLOG: i32 = 4096;
 
 /// How often a node looks whether it is connected to all other voters, in ms: far below the time between two
 /// failures.
-pub const PEER_WARM_MS: u64 = 1000;
+pub const PEER_PRECONNECT_MS: u64 = 1000;
 
 /// Names that one core looks up at a time, each on a thread of its own: while the name service does
 /// not answer, every attempt to reach a node would leave one more behind.
@@ -92,18 +92,18 @@ pub const PEER_HANDSHAKE_MS: u64 = 2000;
 
 /// How long the kernel waits for acknowledgements before it gives a connection up, in ms: after a
 /// partition that lasted longer, a new connection is faster than the old one's retransmissions.
-pub const PEER_PATIENCE_MS: u64 = 2000;
+pub const PEER_TCP_TIMEOUT_MS: u64 = 2000;
 
 /// How long votes and heartbeats may stay unanswered, with nothing coming at all, before their
 /// connection is made anew, in ms: several of a cluster's heartbeats.
-pub const PEER_VOTE_SILENCE_MS: u64 = 1000;
+pub const PEER_VOTE_TIMEOUT_MS: u64 = 1000;
 
 /// The same for other requests: above what a disk may stall, and a call to a leader without quorum
 /// may take.
-pub const PEER_CALL_SILENCE_MS: u64 = 30_000;
+pub const PEER_CALL_TIMEOUT_MS: u64 = 30_000;
 
 /// The same for what nodes say of eventual databases: their clocks go this way, twice a second.
-pub const PEER_EVENTUAL_SILENCE_MS: u64 = 3000;
+pub const PEER_EVENTUAL_TIMEOUT_MS: u64 = 3000;
 
 /// Bounds of the pause after a failed attempt to reach a node, in ms; it doubles. A node that
 /// restarts is found again within the larger one.
@@ -116,16 +116,16 @@ pub const PEER_IDLE_MS: u64 = 60_000;
 /// How often connections are looked after, in ms.
 pub const PEER_SWEEP_MS: u64 = 200;
 
-const _: () = assert!(PEER_SWEEP_MS * 2 < PEER_VOTE_SILENCE_MS);
+const _: () = assert!(PEER_SWEEP_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
 /// How long a leader waits for a voter that is there and lacks an entry, where a witness could stand in for it
 /// or its zone be done without, in ms: above what a disk may stall. Writes wait meanwhile.
-pub const VOTER_LACKS_MS_MAX: u64 = 3000;
+pub const VOTER_OUT_OF_SYNC_MS: u64 = 3000;
 
 /// How much such a voter may be behind when it is waited for again, in ms: writes then wait for it to have the
 /// rest.
-pub const VOTER_LAGS_MS_MAX: u64 = 100;
+pub const VOTER_IN_SYNC_LAG_MS: u64 = 100;
 
 /// Answers that wait for another zone: as many as are sent while the longest wait of a voter lasts, at a rate that
 /// no leader reaches.
-pub const PEER_ANSWERS_HELD: usize = 64 * 1024;
+pub const PEER_HELD_RESPONSES_MAX: usize = 64 * 1024;

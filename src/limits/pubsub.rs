@@ -15,10 +15,10 @@ pub const PUBLISHED_CALL_BYTES_SOFT: usize = 512 * 1024;
 
 /// How long `PUBLISH` and `PUBSUB` wait for another node's count, in ms: about an election. A node that is
 /// silent for longer is not waited for again until it answers.
-pub const PUBLISH_PATIENCE_MS: u64 = 300;
+pub const PUBLISH_TIMEOUT_MS: u64 = 300;
 
 /// The same for the counts of a script, which may branch on them.
-pub const CENSUS_TIMEOUT_MS: u64 = 1000;
+pub const SUBSCRIBER_COUNT_TIMEOUT_MS: u64 = 1000;
 
 /// How long a silent node keeps publishers throttled, in ms: longer than a busy node pauses, shorter than
 /// clients' timeouts.
@@ -31,7 +31,7 @@ pub const PUBLISH_RETRY_MS: u64 = 1000;
 /// How long a node holds other nodes' messages until it has run the script that published before them, in ms.
 pub const PUBLISH_ORDER_MS: u64 = 250;
 
-const _: () = assert!(PUBLISH_ORDER_MS < PUBLISH_PATIENCE_MS);
+const _: () = assert!(PUBLISH_ORDER_MS < PUBLISH_TIMEOUT_MS);
 
 /// Bytes of the channel names of dropped messages that are remembered. Beyond that, all channels count as
 /// affected.

@@ -2,8 +2,8 @@
 
 /// Scripts that EVAL brought and EVALSHA finds, and their bytes: above what applications have; beyond
 /// either the oldest go. The count is Redis 7.4's.
-pub const SCRIPTS_SEEN_MAX: usize = 500;
-pub const SCRIPTS_SEEN_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const EVAL_SCRIPTS_MAX: usize = 500;
+pub const EVAL_SCRIPTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes of the scripts that SCRIPT LOAD brought: every shard has them in its catalog, and each
 /// checkpoint.
@@ -22,13 +22,13 @@ pub const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 2 * 1024 * 1024 * 1024;
 
 /// Unless `script-max-memory` is set, a script gets this part of a node's spare memory for each shard: its reply may
 /// take twice its heap, and the node needs some itself. Scripts of different shards run at once.
-pub const SCRIPT_SPARE_MEMORY_PARTS: u64 = 4;
+pub const SCRIPT_SPARE_MEMORY_DIVISOR: u64 = 4;
 
 /// The least that it gets so: far above the scripts of known applications.
 pub const SCRIPT_MEMORY_FITTED_BYTES_MIN: u64 = 32 * 1024 * 1024;
 
 /// A node with `maxmemory` may share its host, so a script gets no more than that, or than this if it is more.
-pub const SCRIPT_MEMORY_BESIDE_MAXMEMORY_BYTES: u64 = 256 * 1024 * 1024;
+pub const SCRIPT_MEMORY_CAP_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 /// Largest `script-max-memory`: the allocator's offsets have 32 bits.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 4095 * 1024 * 1024;
@@ -51,10 +51,10 @@ pub const SCRIPT_LONG_MS: u64 = 100;
 pub const SCRIPT_BUSY_MS: u64 = 2000;
 
 /// How long a request waits on a follower before that asks whether the leader runs a long script, in ms.
-pub const SCRIPT_ASK_LEADER_MS: u64 = 1000;
+pub const SCRIPT_POLL_LEADER_MS: u64 = 1000;
 
 /// The most that scripts extend the timeout of a batch whose fate is unknown, in ms: it blocks its node's writes.
-pub const SCRIPT_LOST_GRACE_MS_MAX: u64 = 120_000;
+pub const SCRIPT_IN_DOUBT_GRACE_MS_MAX: u64 = 120_000;
 
 /// Bytes of the longest argument whose subscribers are counted before a script runs. Longer ones are payloads.
 pub const SCRIPT_CHANNEL_BYTES_MAX: usize = 4096;

@@ -118,7 +118,7 @@ mod tests {
         let text = refusal.to_string();
         assert!(matches!(refusal, Fatal::Setup(_)));
         assert!(text.contains(&std::process::id().to_string()), "{text}");
-        let _of_a_forked_child = held.file.try_clone().expect("a second descriptor");
+        let _inherited_fd = held.file.try_clone().expect("a second descriptor");
         drop(held);
         DirectoryLock::acquire(&directory).expect("lock given back");
     }

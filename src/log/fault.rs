@@ -37,8 +37,8 @@ pub(crate) struct Poison {
 
 impl Poison {
     /// Also leaves a note for the next recovery of the log in `directory`, unless the write was [`Abandoned`].
-    pub(crate) fn new(directory: &Path, doing: &str, error: &io::Error) -> Self {
-        let text = format!("{doing} failed: {error}");
+    pub(crate) fn new(directory: &Path, action: &str, error: &io::Error) -> Self {
+        let text = format!("{action} failed: {error}");
         tracing::error!("log failure, no further writes are acknowledged: {text}");
         let is_abandoned = error.get_ref().is_some_and(|inner| inner.is::<Abandoned>());
         if !is_abandoned && let Err(error) = failure_marker::set(directory) {

@@ -10,7 +10,7 @@ use super::{Position, Record};
 /// Bytes that a record costs in memory besides its payload, roughly.
 const RECORD_OVERHEAD_BYTES: usize = 96;
 
-pub(crate) struct Memory {
+pub(crate) struct LogCache {
     purged: Option<Position>,
     last: Option<Position>,
     /// Index of the first record, where there is one.
@@ -25,7 +25,7 @@ fn cost(record: &Record) -> usize {
     record.payload.len() + RECORD_OVERHEAD_BYTES
 }
 
-impl Memory {
+impl LogCache {
     /// A log whose records, where it has any, begin at index `start` and are all on disk only.
     pub(crate) fn new(
         purged: Option<Position>,
@@ -34,7 +34,7 @@ impl Memory {
         recent_bytes_max: usize,
     ) -> Self {
         let last = last.max_by_index(purged);
-        Memory {
+        LogCache {
             purged,
             last,
             start: start.unwrap_or(last.map_or(0, |last| last.index + 1)),
@@ -74,8 +74,8 @@ impl Memory {
         self.recent_bytes
     }
 
-    /// Keeps so many from the next [`Memory::evict`] on.
-    pub(crate) fn keep_recent(&mut self, bytes_max: usize) {
+    /// Keeps so many from the next [`LogCache::evict`] on.
+    pub(crate) fn set_limit(&mut self, bytes_max: usize) {
         self.recent_bytes_max = bytes_max;
     }
 
@@ -107,7 +107,7 @@ impl Memory {
         self.purged = Some(through);
         self.start = self.start.max(through.index + 1);
         self.last = self.last.max_by_index(self.purged);
-        self.forget_before(through.index + 1);
+        self.drop_before(through.index + 1);
     }
 
     /// Lets go of the oldest records above the bound in bytes, as far as index `written`, up to
@@ -116,14 +116,14 @@ impl Memory {
         while self.recent_bytes > self.recent_bytes_max {
             match self.recent.front() {
                 Some(record) if record.position.index <= written => {
-                    self.forget_before(record.position.index + 1);
+                    self.drop_before(record.position.index + 1);
                 }
                 _ => break,
             }
         }
     }
 
-    fn forget_before(&mut self, index: u64) {
+    fn drop_before(&mut self, index: u64) {
         while let Some(record) = self.recent.front() {
             if record.position.index >= index {
                 break;

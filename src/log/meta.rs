@@ -68,13 +68,13 @@ impl Meta {
             Ok(())
         })?;
         let count = rows.remove(COUNT).map_or(0, |row| count_of(&row));
-        let beside = directory.with_extension("count");
-        let (write_counter, noted) =
-            WriteCounter::open(&beside).map_err(|error| Fatal::io("opening", &beside, error))?;
-        if count < noted {
+        let counter_path = directory.with_extension("count");
+        let (write_counter, expected) = WriteCounter::open(&counter_path)
+            .map_err(|error| Fatal::io("opening", &counter_path, error))?;
+        if count < expected {
             return Err(Fatal::Corrupt {
                 what: format!(
-                    "{}: only {count} of {noted} writes are present",
+                    "{}: only {count} of {expected} writes are present",
                     directory.display()
                 ),
             });
@@ -84,7 +84,7 @@ impl Meta {
             database: Some((database, keyspace)),
             count,
             write_counter,
-            reserve: Reserve::beside(directory)
+            reserve: Reserve::open(directory)
                 .map_err(|error| Fatal::io("opening the reserve of", directory, error))?,
         };
         let rows = Arc::new(Mutex::new(rows));
@@ -115,7 +115,7 @@ impl Meta {
     /// What the disk said; every later write fails too. `WouldBlock`: too many writes wait, this
     /// one was not taken.
     pub fn put(&self, key: &str, value: Vec<u8>) -> impl Future<Output = io::Result<()>> + use<> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let request = Request {
             key: key.to_owned(),
             value,
@@ -124,14 +124,14 @@ impl Meta {
         let refused = match self.requests.as_ref().map(|r| r.try_send(request)) {
             Some(Ok(())) => None,
             Some(Err(TrySendError::Full(_))) => Some(io::ErrorKind::WouldBlock.into()),
-            Some(Err(TrySendError::Disconnected(_))) | None => Some(gone()),
+            Some(Err(TrySendError::Disconnected(_))) | None => Some(thread_exited()),
         };
         async move {
             match refused {
                 Some(error) => Err(error),
-                None => rt::file::answer(answer)
+                None => rt::file::receive_from_thread(receiver)
                     .await
-                    .unwrap_or_else(|| Err(gone())),
+                    .unwrap_or_else(|| Err(thread_exited())),
             }
         }
     }
@@ -147,7 +147,7 @@ impl Drop for Meta {
     }
 }
 
-fn gone() -> io::Error {
+fn thread_exited() -> io::Error {
     io::Error::other("the meta store thread has exited")
 }
 
@@ -196,7 +196,7 @@ impl Writer {
         batch.insert(&keyspace, COUNT, count.to_le_bytes());
         batch.commit().map_err(database::io_error)?;
         (self.database, self.count) = (Some((database, keyspace)), count);
-        if let Err(error) = self.write_counter.note(count) {
+        if let Err(error) = self.write_counter.record(count) {
             // What it guards is on disk all the same.
             tracing::warn!("cannot write the meta store's write counter: {error}");
         }
@@ -237,7 +237,7 @@ impl Writer {
                 }
                 (true, _) => {}
             }
-            match inbox.recv_timeout(Duration::from_millis(limits::LOG_ROOM_AGAIN_MS)) {
+            match inbox.recv_timeout(Duration::from_millis(limits::LOG_FREE_SPACE_POLL_MS)) {
                 Ok(request) if requests.len() < limits::META_REQUESTS_MAX => requests.push(request),
                 Ok(request) => drop(request.reply.send(Err(io::ErrorKind::WouldBlock.into()))),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -284,7 +284,7 @@ mod tests {
     use crate::rt::file::run_test;
 
     #[test]
-    fn what_was_put_is_there_again() {
+    fn values_survive_a_reopen() {
         run_test(async {
             let scratch = Scratch::new("meta");
             let directory = scratch.join("meta");
@@ -314,7 +314,7 @@ mod tests {
     /// Wherever a bit of the last write flips. fjall itself goes on with the older row where its
     /// framing is hit.
     #[test]
-    fn a_lost_write_is_refused() {
+    fn a_lost_write_fails_the_open() {
         run_test(async {
             let scratch = Scratch::new("meta-lost");
             let directory = scratch.join("meta");
@@ -330,12 +330,12 @@ mod tests {
                     .rposition(|byte| *byte != 0)
                     .map_or(0, |at| at + 1)
             };
-            let begin = end_of(&std::fs::read(&journal).expect("a journal"));
+            let start = end_of(&std::fs::read(&journal).expect("a journal"));
             put("newer").await;
-            let sound = std::fs::read(&journal).expect("a journal");
+            let intact = std::fs::read(&journal).expect("a journal");
             let mut counted = 0;
-            for at in begin..end_of(&sound) {
-                let mut bytes = sound.clone();
+            for at in start..end_of(&intact) {
+                let mut bytes = intact.clone();
                 bytes[at] ^= 1;
                 std::fs::write(&journal, &bytes).expect("a flip");
                 match Meta::open(&directory) {
@@ -351,7 +351,7 @@ mod tests {
                     }
                 }
                 // fjall cuts what it takes for a torn end.
-                std::fs::write(&journal, &sound).expect("as it was");
+                std::fs::write(&journal, &intact).expect("as it was");
             }
             assert!(counted > 0, "fjall tells every one by itself");
             let meta = Meta::open(&directory).expect("open");

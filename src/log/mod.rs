@@ -87,7 +87,7 @@ pub type Done = Box<dyn FnOnce(io::Result<()>)>;
 ///
 /// Once a write or a sync has failed the log is poisoned: every later call that writes fails with
 /// the same reason. A disk that is full is no such failure where that is known before anything was written:
-/// see [`Log::lacks_room`].
+/// see [`Log::disk_full_reason`].
 pub trait Log {
     /// Appends consecutive records behind the last one. `done` is called in append order, at once
     /// where no record asks for a sync, nothing is queued ahead, and the shutdown marker is set. The
@@ -133,7 +133,7 @@ pub trait Log {
     fn report_synced(&self) {}
 
     /// What the disk says while appends wait for room on it. They are done once there is some.
-    fn lacks_room(&self) -> Option<String> {
+    fn disk_full_reason(&self) -> Option<String> {
         None
     }
 
@@ -156,7 +156,7 @@ pub trait Log {
     ///
     /// # Errors
     /// As the disk: the next open will say it again.
-    fn loss_kept(&self) -> io::Result<()>;
+    fn acknowledge_loss(&self) -> io::Result<()>;
 
     /// Bytes that the log takes on disk, spare segments left out.
     fn bytes(&self) -> u64;
@@ -165,7 +165,7 @@ pub trait Log {
     fn recent_bytes(&self) -> usize;
 
     /// Keeps as many in memory from the next append on, and those besides that are only there.
-    fn keep_recent(&self, bytes_max: usize);
+    fn set_cache_limit(&self, bytes_max: usize);
 }
 
 /// For a [`Log`] that wraps the one in its field `log`: the methods other than `append`, `truncate_after` and `read`.
@@ -195,8 +195,8 @@ macro_rules! forward_to_log {
             self.log.report_synced();
         }
 
-        fn lacks_room(&self) -> Option<String> {
-            self.log.lacks_room()
+        fn disk_full_reason(&self) -> Option<String> {
+            self.log.disk_full_reason()
         }
 
         fn space(&self) -> Option<$crate::log::Space> {
@@ -211,8 +211,8 @@ macro_rules! forward_to_log {
             self.log.close()
         }
 
-        fn loss_kept(&self) -> io::Result<()> {
-            self.log.loss_kept()
+        fn acknowledge_loss(&self) -> io::Result<()> {
+            self.log.acknowledge_loss()
         }
 
         fn bytes(&self) -> u64 {
@@ -223,8 +223,8 @@ macro_rules! forward_to_log {
             self.log.recent_bytes()
         }
 
-        fn keep_recent(&self, bytes_max: usize) {
-            self.log.keep_recent(bytes_max);
+        fn set_cache_limit(&self, bytes_max: usize) {
+            self.log.set_cache_limit(bytes_max);
         }
     };
 }
@@ -272,7 +272,7 @@ pub struct Progress {
 
 /// What recovery left out at the end of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct TruncatedTail {
     /// The file whose end was cut (segment), or the database's folder (fjall).
     pub file: PathBuf,
     /// Byte offset of the cut in that file; 0 where the backend does not know.
@@ -294,10 +294,10 @@ pub struct Recovery {
     /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
     pub boot_changed: bool,
     /// What was cut, if anything.
-    pub cut: Option<Cut>,
+    pub truncated: Option<TruncatedTail>,
     /// Records acknowledged at `low` or `medium` may be gone: the machine went down without a
     /// clean stop while the log held some. The node must not vote before it has caught up. Every
-    /// open says so until [`Log::loss_kept`].
+    /// open says so until [`Log::acknowledge_loss`].
     pub acknowledged_may_be_lost: bool,
 }
 
@@ -324,12 +324,12 @@ pub fn open(
             (Rc::new(log), recovery)
         }
     };
-    if let Some(cut) = &recovery.cut {
+    if let Some(truncated) = &recovery.truncated {
         tracing::warn!(
-            file = %cut.file.display(),
-            offset = cut.offset,
-            bytes = cut.bytes,
-            machine_crash = cut.machine_crash,
+            file = %truncated.file.display(),
+            offset = truncated.offset,
+            bytes = truncated.bytes,
+            machine_crash = truncated.machine_crash,
             "truncated the log's tail: a torn write, or one that was never fsynced"
         );
     }
@@ -340,8 +340,8 @@ pub fn open(
 /// everything.
 pub(crate) fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
     let (found, name) = match backend {
-        Backend::Segment => (rows::is_in(directory), "fjall"),
-        Backend::Fjall => (segment::is_in(directory), "segment"),
+        Backend::Segment => (rows::exists_in(directory), "fjall"),
+        Backend::Fjall => (segment::exists_in(directory), "segment"),
     };
     if !found {
         return Ok(());

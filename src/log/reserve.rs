@@ -18,7 +18,7 @@ pub(super) struct Reserve(File);
 
 impl Reserve {
     /// The reserve of the store in `directory`.
-    pub(super) fn beside(directory: &Path) -> io::Result<Reserve> {
+    pub(super) fn open(directory: &Path) -> io::Result<Reserve> {
         let path = directory.with_extension("reserve");
         File::options()
             .create(true)

@@ -38,7 +38,7 @@ struct Content {
 
 /// The marker's content when the log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct PreviousShutdown {
     pub(crate) boot_changed: bool,
     pub(crate) relaxed: bool,
     /// The end that a clean stop named.
@@ -90,15 +90,18 @@ impl QuietPeriod {
 impl ShutdownMarker {
     /// Reads the mark, as the last process left it. A missing or unreadable one (a log that never
     /// got to its first record, or a mark that somebody removed) counts as the worst case.
-    pub(crate) fn read(directory: &Path, boot_id: Option<&str>) -> Result<(Self, Found), Fatal> {
+    pub(crate) fn read(
+        directory: &Path,
+        boot_id: Option<&str>,
+    ) -> Result<(Self, PreviousShutdown), Fatal> {
         let boot = match boot_id {
             Some(id) => id.to_owned(),
             None => kernel_boot_id(),
         };
         let path = directory.join(FILE);
-        let found = match fs::read_to_string(&path) {
+        let previous = match fs::read_to_string(&path) {
             Ok(text) => match parse(&text) {
-                Some(last) => Found {
+                Some(last) => PreviousShutdown {
                     boot_changed: last.boot != boot,
                     relaxed: last.relaxed,
                     clean: (last.clean > 0).then_some(last.clean),
@@ -106,10 +109,10 @@ impl ShutdownMarker {
                 },
                 None => {
                     tracing::warn!(file = %path.display(), "unreadable shutdown marker: assuming an unclean shutdown");
-                    Found::WORST
+                    PreviousShutdown::WORST
                 }
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Found::WORST,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::WORST,
             Err(error) => return Err(Fatal::io("reading", path, error)),
         };
         let content = Content {
@@ -125,19 +128,19 @@ impl ShutdownMarker {
             digit: None,
             quiet: QuietPeriod::NEW,
         };
-        Ok((marker, found))
+        Ok((marker, previous))
     }
 
     /// Writes "open, during this boot": once recovery is through, all that it kept is synced, and
     /// before the first write. From then on nothing else tells that acknowledged records may be
-    /// `lost`, so that is written with it, until [`ShutdownMarker::loss_kept`].
+    /// `lost`, so that is written with it, until [`ShutdownMarker::loss_persisted`].
     pub(crate) fn open(&mut self, lost: bool) -> io::Result<()> {
         self.content.lost = lost;
         self.store()
     }
 
     /// Somebody else has kept that acknowledged records may be lost.
-    pub(crate) fn loss_kept(&mut self) -> io::Result<()> {
+    pub(crate) fn loss_persisted(&mut self) -> io::Result<()> {
         if !self.content.lost {
             return Ok(());
         }
@@ -217,8 +220,8 @@ impl ShutdownMarker {
     }
 }
 
-impl Found {
-    const WORST: Found = Found {
+impl PreviousShutdown {
+    const WORST: PreviousShutdown = PreviousShutdown {
         boot_changed: true,
         relaxed: true,
         clean: None,
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_of_the_first_version_is_read() {
+    fn a_version_1_marker_is_parsed() {
         let first = "version 1\nboot abc\nrelaxed 1\nclean 7\n";
         let content = Content {
             boot: "abc".to_owned(),
@@ -322,12 +325,12 @@ mod tests {
         let second = first.replace("version 1", "version 2") + "lost 1\n";
         let lost = true;
         assert_eq!(parse(&second), Some(Content { lost, ..content }));
-        for cut in [
+        for invalid in [
             "version 2\nboot abc\nrelaxed 1\nclean 7\n",
             "version 3\n",
             "",
         ] {
-            assert_eq!(parse(cut), None);
+            assert_eq!(parse(invalid), None);
         }
     }
 }

@@ -17,7 +17,7 @@ type Rows = BTreeMap<String, Vec<u8>>;
 pub struct MetaDisk {
     rows: RefCell<Rows>,
     /// What a crash leaves.
-    platter: RefCell<Rows>,
+    durable_rows: RefCell<Rows>,
     /// Defect on purpose: a vote counts as synced when the operating system has it. The first one
     /// is synced, and each other one once the next is written: a crash leaves an older vote, where
     /// none at all would be refused at the start.
@@ -26,30 +26,30 @@ pub struct MetaDisk {
 
 impl MetaDisk {
     /// The machine went down.
-    pub fn machine_ended(&self) {
+    pub fn crash(&self) {
         if self.is_unsynced.get() {
-            *self.rows.borrow_mut() = self.platter.borrow().clone();
+            *self.rows.borrow_mut() = self.durable_rows.borrow().clone();
         }
     }
 
     /// The value of `key` that would survive a crash.
     pub fn durable(&self, key: &str) -> Option<Vec<u8>> {
-        self.platter.borrow().get(key).cloned()
+        self.durable_rows.borrow().get(key).cloned()
     }
 
     /// Nothing is left.
     pub fn wipe(&self) {
         self.rows.take();
-        self.platter.take();
+        self.durable_rows.take();
     }
 
-    fn keep(&self, key: String, value: Vec<u8>) {
+    fn persist(&self, key: String, value: Vec<u8>) {
         let before = self.rows.borrow_mut().insert(key.clone(), value.clone());
         let synced = match before {
             Some(before) if self.is_unsynced.get() && key == "vote" => before,
             _ => value,
         };
-        self.platter.borrow_mut().insert(key, synced);
+        self.durable_rows.borrow_mut().insert(key, synced);
     }
 }
 
@@ -85,7 +85,7 @@ impl Meta {
             let half = Duration::from_micros(20 + sim::below(1500));
             sim::Sleep::new(half).await;
             sim::storage::Device::Votes.healthy().await;
-            disk.keep(key, value);
+            disk.persist(key, value);
             sim::Sleep::new(half).await;
             Ok(())
         }

@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::disk;
-use crate::limits::{DISK_STALL_MS, LOG_RESERVE_BYTES, LOG_ROOM_AGAIN_MS, LOG_THROTTLE_POLL_MS};
+use crate::limits::{
+    DISK_STALL_MS, LOG_FREE_SPACE_POLL_MS, LOG_RESERVE_BYTES, LOG_THROTTLE_POLL_MS,
+};
 
 use super::fault::Abandoned;
 use super::{Record, Space};
@@ -59,7 +61,7 @@ pub(super) struct Throttle {
     allowance_bytes: u64,
     /// Since when writes wait for space.
     waiting_since: Option<Instant>,
-    lacks_room: Option<String>,
+    disk_full_reason: Option<String>,
     lacks_descriptors: bool,
     is_closing: bool,
 }
@@ -70,7 +72,7 @@ impl Throttle {
             directory: directory.to_owned(),
             allowance_bytes: u64::MAX,
             waiting_since: None,
-            lacks_room: None,
+            disk_full_reason: None,
             lacks_descriptors: false,
             is_closing: false,
         }
@@ -87,8 +89,8 @@ impl Throttle {
         }
     }
 
-    pub(super) fn lacks_room(&self) -> Option<String> {
-        self.lacks_room.clone()
+    pub(super) fn disk_full_reason(&self) -> Option<String> {
+        self.disk_full_reason.clone()
     }
 
     pub(super) fn set_allowance(&mut self, bytes: u64) {
@@ -108,7 +110,7 @@ impl Throttle {
     /// The log is closing. Returns whether what is queued has to be abandoned.
     pub(super) fn close(&mut self) -> bool {
         self.is_closing = true;
-        self.lacks_room.is_some() || self.lacks_descriptors
+        self.disk_full_reason.is_some() || self.lacks_descriptors
     }
 
     /// Records that the next write has to wait. Returns the time until the next attempt.
@@ -135,20 +137,20 @@ impl Throttle {
                 self.report_full("the remaining space is reserved for a checkpoint");
             }
         }
-        Ok(Duration::from_millis(LOG_ROOM_AGAIN_MS))
+        Ok(Duration::from_millis(LOG_FREE_SPACE_POLL_MS))
     }
 
-    fn report_full(&mut self, why: &str) {
-        if self.lacks_room.is_none() {
-            tracing::error!("disk full: the log is waiting for space: {why}");
-            self.lacks_room = Some(why.to_owned());
+    fn report_full(&mut self, reason: &str) {
+        if self.disk_full_reason.is_none() {
+            tracing::error!("disk full: the log is waiting for space: {reason}");
+            self.disk_full_reason = Some(reason.to_owned());
         }
     }
 
     /// Nothing waits any more.
     pub(super) fn resume(&mut self) {
         self.waiting_since = None;
-        if self.lacks_room.take().is_some() {
+        if self.disk_full_reason.take().is_some() {
             tracing::info!("disk space available again: log writes resumed");
         }
         if std::mem::take(&mut self.lacks_descriptors) {

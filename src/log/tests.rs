@@ -113,7 +113,7 @@ pub(crate) async fn kill(log: Rc<dyn Log>) {
 }
 
 #[test]
-fn a_reboot_is_no_loss_once_unsynced_records_have_been_synced_for_a_while() {
+fn a_reboot_after_the_quiet_period_reports_no_loss() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
             for (is_synced, writes_again, is_lost) in [
@@ -150,7 +150,7 @@ fn a_reboot_is_no_loss_once_unsynced_records_have_been_synced_for_a_while() {
 }
 
 #[test]
-fn a_loss_is_told_at_every_open_until_somebody_has_kept_it() {
+fn a_possible_loss_is_reported_on_every_open_until_persisted() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
             let directory = Scratch::new("told");
@@ -175,7 +175,7 @@ fn a_loss_is_told_at_every_open_until_somebody_has_kept_it() {
             kill(log).await;
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost && recovery.clean);
-            log.loss_kept().expect("the mark");
+            log.acknowledge_loss().expect("the mark");
             kill(log).await;
             let (log, recovery) = open("second");
             assert!(!recovery.acknowledged_may_be_lost);
@@ -236,9 +236,9 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
                     model.records.push(new.clone());
                     records.push(new);
                 }
-                let answer = append(&*log, records);
+                let completion = append(&*log, records);
                 if random.below(2) == 0 {
-                    answer.await.expect("done is called").expect("append");
+                    completion.await.expect("done is called").expect("append");
                 }
             }
             70..80 => {
@@ -283,7 +283,7 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
                     open_quietly(&directory, backend, small()).expect("open again");
                 log = again;
                 assert_eq!(recovery.clean, clean, "{when}");
-                assert_eq!(recovery.cut, None, "{when}");
+                assert_eq!(recovery.truncated, None, "{when}");
                 assert_eq!(recovery.records, model.records.len() as u64, "{when}");
                 model.check(&*log, &when).await;
             }
@@ -293,14 +293,14 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
 }
 
 #[test]
-fn segment_log_is_its_model() {
+fn segment_log_matches_the_model() {
     for seed in 1..=12 {
         run_test(random_walk(Backend::Segment, seed, 250));
     }
 }
 
 #[test]
-fn fjall_log_is_its_model() {
+fn fjall_log_matches_the_model() {
     for seed in 1..=4 {
         run_test(random_walk(Backend::Fjall, seed, 150));
     }
@@ -309,14 +309,14 @@ fn fjall_log_is_its_model() {
 #[test]
 fn a_failed_write_or_sync_poisons_the_fjall_log() {
     run_test(async {
-        poisons(Backend::Fjall, Access::WriteDurable, 3, libc::EIO, true).await;
-        poisons(Backend::Fjall, Access::Write, 3, libc::ENOSPC, false).await;
-        poisons(Backend::Fjall, Access::Sync, 3, libc::EIO, false).await;
+        assert_poisons(Backend::Fjall, Access::WriteDurable, 3, libc::EIO, true).await;
+        assert_poisons(Backend::Fjall, Access::Write, 3, libc::ENOSPC, false).await;
+        assert_poisons(Backend::Fjall, Access::Sync, 3, libc::EIO, false).await;
     });
 }
 
 #[test]
-fn done_is_called_in_append_order_and_at_once_where_nothing_waits() {
+fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
     run_test(async {
         let directory = Scratch::new("order");
         let (log, _) = open_quietly(&directory, Backend::Segment, small()).expect("open");
@@ -370,7 +370,7 @@ fn failing(access: Access, allowed: usize, code: i32) -> Options {
     }
 }
 
-async fn poisons(backend: Backend, access: Access, allowed: usize, code: i32, sync: bool) {
+async fn assert_poisons(backend: Backend, access: Access, allowed: usize, code: i32, sync: bool) {
     let directory = Scratch::new("poison");
     let options = failing(access, allowed, code);
     let (log, _) = open_quietly(&directory, backend, options).expect("open");
@@ -378,8 +378,8 @@ async fn poisons(backend: Backend, access: Access, allowed: usize, code: i32, sy
     let mut index = 1;
     let error = loop {
         assert!(index < 1000, "{access:?} never failed");
-        let answer = append(&*log, vec![record(1, index, &[7; 3000], sync)]);
-        let mut result = answer.await.expect("done is called");
+        let completion = append(&*log, vec![record(1, index, &[7; 3000], sync)]);
+        let mut result = completion.await.expect("done is called");
         if !sync && access == Access::Sync && result.is_ok() {
             result = log.sync().await;
         }
@@ -410,25 +410,25 @@ async fn poisons(backend: Backend, access: Access, allowed: usize, code: i32, sy
 #[test]
 fn a_failed_write_or_sync_poisons_the_segment_log() {
     run_test(async {
-        poisons(Backend::Segment, Access::WriteDurable, 3, libc::EIO, true).await;
-        poisons(Backend::Segment, Access::Write, 3, libc::ENOSPC, false).await;
-        poisons(Backend::Segment, Access::Sync, 3, libc::EIO, false).await;
-        poisons(Backend::Segment, Access::Sync, 3, libc::EIO, true).await;
-        poisons(Backend::Segment, Access::Prepare, 2, libc::EIO, true).await;
-        poisons(Backend::Segment, Access::Prepare, 2, libc::EIO, false).await;
+        assert_poisons(Backend::Segment, Access::WriteDurable, 3, libc::EIO, true).await;
+        assert_poisons(Backend::Segment, Access::Write, 3, libc::ENOSPC, false).await;
+        assert_poisons(Backend::Segment, Access::Sync, 3, libc::EIO, false).await;
+        assert_poisons(Backend::Segment, Access::Sync, 3, libc::EIO, true).await;
+        assert_poisons(Backend::Segment, Access::Prepare, 2, libc::EIO, true).await;
+        assert_poisons(Backend::Segment, Access::Prepare, 2, libc::EIO, false).await;
     });
 }
 
 #[test]
-fn a_full_disk_is_waited_for() {
+fn appends_wait_on_a_full_disk_and_then_resume() {
     run_test(async {
         for sync in [true, false] {
             let directory = Scratch::new("full");
             let is_full = Arc::new(AtomicBool::new(false));
-            let looked_at = is_full.clone();
+            let full = is_full.clone();
             let options = Options {
                 faults: Some(Arc::new(move |access| {
-                    match access == Access::Prepare && looked_at.load(Ordering::Relaxed) {
+                    match access == Access::Prepare && full.load(Ordering::Relaxed) {
                         true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
                         false => Ok(()),
                     }
@@ -437,23 +437,23 @@ fn a_full_disk_is_waited_for() {
             };
             let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
             is_full.store(true, Ordering::Relaxed);
-            let mut answers = Vec::new();
-            while log.lacks_room().is_none() {
-                let index = answers.len() as u64 + 1;
+            let mut completions = Vec::new();
+            while log.disk_full_reason().is_none() {
+                let index = completions.len() as u64 + 1;
                 assert!(index < 1000, "it never lacks room");
-                answers.push(append(&*log, vec![record(1, index, &[7; 3000], sync)]));
+                completions.push(append(&*log, vec![record(1, index, &[7; 3000], sync)]));
                 crate::rt::sleep(Duration::from_millis(1)).await;
             }
-            let last = answers.pop().expect("one that waits");
+            let last = completions.pop().expect("one that waits");
             assert!(
-                log.lacks_room()
-                    .is_some_and(|why| why.contains("No space left"))
+                log.disk_full_reason()
+                    .is_some_and(|reason| reason.contains("No space left"))
             );
             is_full.store(false, Ordering::Relaxed);
             last.await.expect("done is called").expect("there is room");
-            assert_eq!(log.lacks_room(), None);
-            for answer in answers {
-                answer
+            assert_eq!(log.disk_full_reason(), None);
+            for completion in completions {
+                completion
                     .await
                     .expect("done is called")
                     .expect("nothing was lost");
@@ -464,7 +464,7 @@ fn a_full_disk_is_waited_for() {
 }
 
 #[test]
-fn a_stop_on_a_full_disk_is_no_loss() {
+fn shutdown_on_a_full_disk_reports_no_loss() {
     run_test(async {
         let directory = Scratch::new("full-stop");
         let is_full = Arc::new(AtomicBool::new(false));
@@ -479,17 +479,17 @@ fn a_stop_on_a_full_disk_is_no_loss() {
         };
         let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
         is_full.store(true, Ordering::Relaxed);
-        let mut answers = Vec::new();
-        while log.lacks_room().is_none() {
-            let index = answers.len() as u64 + 1;
+        let mut completions = Vec::new();
+        while log.disk_full_reason().is_none() {
+            let index = completions.len() as u64 + 1;
             assert!(index < 1000, "it never lacks room");
-            answers.push(append(&*log, vec![record(1, index, &[7; 3000], false)]));
+            completions.push(append(&*log, vec![record(1, index, &[7; 3000], false)]));
             crate::rt::sleep(Duration::from_millis(1)).await;
         }
         log.close().await.expect("a stop");
         // No turn of the executor is needed to release the directory.
         drop(log);
-        let last = answers.pop().unwrap().try_recv().unwrap();
+        let last = completions.pop().unwrap().try_recv().unwrap();
         last.expect("done is called").expect_err("it is abandoned");
         let (log, recovery) = open_quietly(&directory, Backend::Segment, small()).expect("open");
         assert!(!recovery.acknowledged_may_be_lost);
@@ -517,8 +517,8 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
             log.purge(one(through)[0].position).await.expect("a purge");
             assert_eq!(log.synced(), through.max(40), "{backend:?}");
             log.limit_growth(u64::MAX);
-            for answer in waiting {
-                answer.await.expect("done is called").expect("written");
+            for completion in waiting {
+                completion.await.expect("done is called").expect("written");
             }
             append_all(&*log, one(45)).await;
             assert!(log.space().is_some_and(|space| !space.is_waiting));
@@ -553,7 +553,7 @@ fn a_failed_sync_counts_as_a_machine_crash_once() {
             for is_lost in [true, false] {
                 let (log, recovery) = open_quietly(&directory, backend, small()).expect("open");
                 assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
-                log.loss_kept().expect("the marker is written");
+                log.acknowledge_loss().expect("the marker is written");
                 kill(log).await;
             }
         }
@@ -565,10 +565,10 @@ fn second_open_of_a_directory_is_refused() {
     run_test(async {
         let directory = Scratch::new("twice");
         let (log, _) = open_quietly(&directory, Backend::Segment, small()).expect("open");
-        let refusal = open_quietly(&directory, Backend::Segment, small())
+        let error = open_quietly(&directory, Backend::Segment, small())
             .err()
             .expect("refused");
-        assert!(matches!(refusal, Fatal::Setup(_)), "{refusal}");
+        assert!(matches!(error, Fatal::Setup(_)), "{error}");
         drop(log);
     });
 }

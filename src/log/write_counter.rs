@@ -23,16 +23,16 @@ impl WriteCounter {
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(path)?;
         let mut bytes = [0; BYTES];
-        let noted = match file.read_exact_at(&mut bytes, 0) {
+        let count = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(bytes).unwrap_or(0),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
             Err(error) => return Err(error),
         };
-        Ok((WriteCounter(file), noted))
+        Ok((WriteCounter(file), count))
     }
 
     /// Notes that the store has taken `count` writes, which are on disk.
-    pub(super) fn note(&self, count: u64) -> io::Result<()> {
+    pub(super) fn record(&self, count: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(count), 0)
     }
 }

@@ -28,16 +28,16 @@ pub fn warn_after_ms(ms: u64) {
 /// Whether a long script runs in this process, or has just ended.
 pub fn is_busy() -> bool {
     let last_ms = LAST_LONG_MS.load(Relaxed);
-    last_ms != 0 && clock::steady_ms() < last_ms + SCRIPT_BUSY_MS
+    last_ms != 0 && clock::monotonic_ms() < last_ms + SCRIPT_BUSY_MS
 }
 
-pub(super) fn script_begins() {
+pub(super) fn on_script_start() {
     FIRST_MS.set(0);
 }
 
 /// The script has done some more work. The engine's lock is held.
-pub(super) fn checkpoint() {
-    let (now_ms, after_ms) = (clock::steady_ms(), WARN_AFTER_MS.load(Relaxed));
+pub(super) fn tick() {
+    let (now_ms, after_ms) = (clock::monotonic_ms(), WARN_AFTER_MS.load(Relaxed));
     let first_ms = FIRST_MS.get();
     if first_ms == 0 {
         let after_ms = if after_ms == 0 { u64::MAX } else { after_ms };

@@ -33,12 +33,12 @@ const PAGES: usize = SCRIPT_IMAGE_BYTES_MAX / PAGE;
 const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
 
 /// Sizes of small blocks: steps of 16 bytes up to 512, then four in each doubling.
-const FINE: usize = 512 / 16;
-const SIZES: usize = FINE + 12;
+const LINEAR_CLASSES: usize = 512 / 16;
+const SIZE_CLASSES: usize = LINEAR_CLASSES + 12;
 const SMALL_MAX: usize = PAGE;
 
 /// Pages from which small blocks are cut at a time.
-const CUT_PAGES: usize = 4;
+const BUMP_PAGES: usize = 4;
 
 const _: () = assert!(size_of::<Header>() < PAGE && PAGES.is_multiple_of(64));
 const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE <= u32::MAX as usize);
@@ -122,10 +122,10 @@ fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
 #[repr(C)]
 struct Header {
     /// For each size the first free block, which names the next.
-    free: [u32; SIZES],
+    free: [u32; SIZE_CLASSES],
     /// What small blocks are cut from: begin and end.
-    cut: u32,
-    cut_end: u32,
+    bump: u32,
+    bump_end: u32,
     /// Pages that may be used, and the highest that was, both counted from the beginning.
     pages_max: u32,
     pages_touched: u32,
@@ -173,9 +173,9 @@ impl Arena {
     pub fn clear(&mut self) {
         let header = self.header();
         *header = Header {
-            free: [0; SIZES],
-            cut: size_of::<Header>().next_multiple_of(16) as u32,
-            cut_end: PAGE as u32,
+            free: [0; SIZE_CLASSES],
+            bump: size_of::<Header>().next_multiple_of(16) as u32,
+            bump_end: PAGE as u32,
             pages_max: PAGES as u32,
             pages_touched: header.pages_touched,
             pages_full: 1,
@@ -235,20 +235,20 @@ impl Arena {
     }
 }
 
-/// Which of the [`SIZES`] has room for so many bytes, at most [`SMALL_MAX`].
-fn size_number(bytes: usize) -> usize {
+/// Which of the [`SIZE_CLASSES`] has room for so many bytes, at most [`SMALL_MAX`].
+fn size_class(bytes: usize) -> usize {
     if bytes <= 512 {
         return bytes.div_ceil(16) - 1;
     }
     let doubling = (bytes - 1).ilog2() as usize;
     let quarter = (bytes - 1) >> (doubling - 2) & 3;
-    FINE + (doubling - 9) * 4 + quarter
+    LINEAR_CLASSES + (doubling - 9) * 4 + quarter
 }
 
 /// Bytes of a block of this size.
-fn size_bytes(number: usize) -> usize {
-    match number.checked_sub(FINE) {
-        None => (number + 1) * 16,
+fn class_bytes(class: usize) -> usize {
+    match class.checked_sub(LINEAR_CLASSES) {
+        None => (class + 1) * 16,
         Some(above) => (512 + 128 * (above % 4 + 1)) << (above / 4),
     }
 }
@@ -259,52 +259,52 @@ impl Header {
         std::ptr::from_ref(self).addr()
     }
 
-    fn word(&mut self, place: u32) -> *mut u32 {
+    fn word(&mut self, offset: u32) -> *mut u32 {
         let start = std::ptr::from_mut(self).cast::<u8>();
         // SAFETY: a place is that of a block of this region, which begins at a multiple of 16.
-        unsafe { start.add(place as usize).cast() }
+        unsafe { start.add(offset as usize).cast() }
     }
 
-    fn put_free(&mut self, place: u32, number: usize) {
-        let next = self.free[number];
+    fn put_free(&mut self, offset: u32, class: usize) {
+        let next = self.free[class];
         // SAFETY: the block is free and has room for a word.
-        unsafe { *self.word(place) = next };
-        self.free[number] = place;
+        unsafe { *self.word(offset) = next };
+        self.free[class] = offset;
     }
 
-    fn take_small(&mut self, number: usize) -> Option<u32> {
-        let place = self.free[number];
-        if place != 0 {
+    fn alloc_small(&mut self, class: usize) -> Option<u32> {
+        let offset = self.free[class];
+        if offset != 0 {
             // SAFETY: what is in the list was put there by `put_free`.
-            self.free[number] = unsafe { *self.word(place) };
-            return Some(place);
+            self.free[class] = unsafe { *self.word(offset) };
+            return Some(offset);
         }
-        let bytes = size_bytes(number) as u32;
-        if self.cut_end - self.cut < bytes {
-            self.cut_anew()?;
+        let bytes = class_bytes(class) as u32;
+        if self.bump_end - self.bump < bytes {
+            self.refill_bump()?;
         }
-        let place = self.cut;
-        self.cut += bytes;
-        Some(place)
+        let offset = self.bump;
+        self.bump += bytes;
+        Some(offset)
     }
 
     /// Takes pages to cut from; what is left of the old ones becomes free blocks.
-    fn cut_anew(&mut self) -> Option<()> {
-        let taken = [CUT_PAGES, 1]
+    fn refill_bump(&mut self) -> Option<()> {
+        let taken = [BUMP_PAGES, 1]
             .into_iter()
-            .find_map(|pages| Some((self.take_pages(pages)?, pages)));
+            .find_map(|pages| Some((self.alloc_pages(pages)?, pages)));
         let (first, pages) = taken?;
-        while self.cut_end - self.cut >= 16 {
-            let rest = (self.cut_end - self.cut) as usize;
-            let number = (0..SIZES)
+        while self.bump_end - self.bump >= 16 {
+            let rest = (self.bump_end - self.bump) as usize;
+            let number = (0..SIZE_CLASSES)
                 .rev()
-                .find(|number| size_bytes(*number) <= rest)?;
-            let place = self.cut;
-            self.cut += size_bytes(number) as u32;
-            self.put_free(place, number);
+                .find(|number| class_bytes(*number) <= rest)?;
+            let offset = self.bump;
+            self.bump += class_bytes(number) as u32;
+            self.put_free(offset, number);
         }
-        self.cut = (first * PAGE) as u32;
-        self.cut_end = ((first + pages) * PAGE) as u32;
+        self.bump = (first * PAGE) as u32;
+        self.bump_end = ((first + pages) * PAGE) as u32;
         Some(())
     }
 
@@ -352,7 +352,7 @@ impl Header {
         end
     }
 
-    fn take_pages(&mut self, count: usize) -> Option<usize> {
+    fn alloc_pages(&mut self, count: usize) -> Option<usize> {
         let mut first = self.seek(self.pages_full as usize, PAGES_MAX, false);
         self.pages_full = first as u32;
         while first + count <= self.pages_max as usize {
@@ -367,44 +367,44 @@ impl Header {
         None
     }
 
-    fn take(&mut self, bytes: usize) -> Option<u32> {
-        let place = match bytes <= SMALL_MAX {
-            true => self.take_small(size_number(bytes)),
+    fn alloc(&mut self, bytes: usize) -> Option<u32> {
+        let offset = match bytes <= SMALL_MAX {
+            true => self.alloc_small(size_class(bytes)),
             false => {
-                let first = self.take_pages(bytes.div_ceil(PAGE));
+                let first = self.alloc_pages(bytes.div_ceil(PAGE));
                 first.map(|first| (first * PAGE) as u32)
             }
         };
-        if place.is_none() {
+        if offset.is_none() {
             self.is_full = true;
         }
-        place
+        offset
     }
 
-    fn give_back(&mut self, place: u32, bytes: usize) {
+    fn dealloc(&mut self, offset: u32, bytes: usize) {
         match bytes <= SMALL_MAX {
-            true => self.put_free(place, size_number(bytes)),
-            false => self.set_used(place as usize / PAGE, bytes.div_ceil(PAGE), false),
+            true => self.put_free(offset, size_class(bytes)),
+            false => self.set_used(offset as usize / PAGE, bytes.div_ceil(PAGE), false),
         }
     }
 
     /// Makes a block larger or smaller where it is, if that can be done.
-    fn resize(&mut self, place: u32, old: usize, new: usize) -> bool {
+    fn resize(&mut self, offset: u32, old: usize, new: usize) -> bool {
         if old <= SMALL_MAX || new <= SMALL_MAX {
-            return old.max(new) <= SMALL_MAX && size_number(old) == size_number(new);
+            return old.max(new) <= SMALL_MAX && size_class(old) == size_class(new);
         }
-        let first = place as usize / PAGE;
+        let first = offset as usize / PAGE;
         let (old, new) = (old.div_ceil(PAGE), new.div_ceil(PAGE));
         if new <= old {
             self.set_used(first + new, old - new, false);
             return true;
         }
-        let has_room = first + new <= self.pages_max as usize
+        let fits = first + new <= self.pages_max as usize
             && self.seek(first + old, first + new, true) == first + new;
-        if has_room {
+        if fits {
             self.set_used(first + old, new - old, true);
         }
-        has_room
+        fits
     }
 }
 
@@ -421,10 +421,10 @@ pub unsafe extern "C" fn allocate(
     let start = std::ptr::with_exposed_provenance_mut::<u8>(start.addr());
     // SAFETY: the region is mapped, since Lua runs; its lock is held.
     let header = unsafe { &mut *start.cast::<Header>() };
-    let place = block.addr() as u32;
+    let offset = block.addr() as u32;
     if new == 0 {
         if old > 0 {
-            header.give_back(place, old);
+            header.dealloc(offset, old);
         }
         return std::ptr::null_mut();
     }
@@ -433,10 +433,10 @@ pub unsafe extern "C" fn allocate(
         budget::spend(budget::version().costs().allocation);
         budget::spend_bytes(new);
     }
-    if old > 0 && header.resize(place, old, new) {
+    if old > 0 && header.resize(offset, old, new) {
         return block;
     }
-    let Some(moved) = header.take(new) else {
+    let Some(moved) = header.alloc(new) else {
         // To make a block smaller must not fail.
         if new <= old {
             return block;
@@ -449,7 +449,7 @@ pub unsafe extern "C" fn allocate(
         let moved = start.add(moved as usize);
         if old > 0 {
             std::ptr::copy_nonoverlapping(block.cast::<u8>(), moved, old.min(new));
-            header.give_back(place, old);
+            header.dealloc(offset, old);
         }
         moved.cast()
     }

@@ -24,7 +24,7 @@ fn bits(lua: Lua, index: i32) -> u32 {
 }
 
 /// Results have a sign.
-fn answer(lua: Lua, bits: u32) -> i32 {
+fn push_result(lua: Lua, bits: u32) -> i32 {
     lua.push_number(f64::from(bits as i32));
     1
 }
@@ -32,7 +32,7 @@ fn answer(lua: Lua, bits: u32) -> i32 {
 fn fold(lua: Lua, join: fn(u32, u32) -> u32) -> i32 {
     let first = bits(lua, 1);
     let all = (2..=lua.top()).fold(first, |all, index| join(all, bits(lua, index)));
-    answer(lua, all)
+    push_result(lua, all)
 }
 
 extern "C-unwind" fn and(lua: Lua) -> i32 {
@@ -48,20 +48,20 @@ extern "C-unwind" fn xor(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn to_bits(lua: Lua) -> i32 {
-    answer(lua, bits(lua, 1))
+    push_result(lua, bits(lua, 1))
 }
 
 extern "C-unwind" fn not(lua: Lua) -> i32 {
-    answer(lua, !bits(lua, 1))
+    push_result(lua, !bits(lua, 1))
 }
 
 extern "C-unwind" fn swap(lua: Lua) -> i32 {
-    answer(lua, bits(lua, 1).swap_bytes())
+    push_result(lua, bits(lua, 1).swap_bytes())
 }
 
 fn shift(lua: Lua, shift: fn(u32, u32) -> u32) -> i32 {
     let (value, by) = (bits(lua, 1), bits(lua, 2) & 31);
-    answer(lua, shift(value, by))
+    push_result(lua, shift(value, by))
 }
 
 extern "C-unwind" fn shift_left(lua: Lua) -> i32 {
@@ -96,8 +96,8 @@ extern "C-unwind" fn to_hex(lua: Lua) -> i32 {
         false => b"0123456789abcdef",
     };
     let mut text = [0; 8];
-    for (at, place) in text.iter_mut().rev().enumerate() {
-        *place = alphabet[(value >> (4 * at) & 15) as usize];
+    for (at, digit) in text.iter_mut().rev().enumerate() {
+        *digit = alphabet[(value >> (4 * at) & 15) as usize];
     }
     let count = digits.unsigned_abs().min(8) as usize;
     lua.push_bytes(&text[8 - count..]);

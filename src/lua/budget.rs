@@ -99,7 +99,7 @@ unsafe extern "C" fn hash(bytes: *const u8, length: usize) -> u32 {
 pub fn open(work: u64, version: Version) {
     let granted = i64::try_from(work).unwrap_or(i64::MAX);
     let left = granted.min(SCRIPT_WORK_SLICE as i64);
-    activity::script_begins();
+    activity::on_script_start();
     // SAFETY: both are this thread's, and nobody keeps a reference to them.
     unsafe {
         *budget() = Budget {
@@ -147,7 +147,7 @@ extern "C" fn refill() -> i32 {
         (*budget()).reserve -= taken;
         (*meter()).left += taken;
     }
-    activity::checkpoint();
+    activity::tick();
     i32::from(!is_spent())
 }
 
@@ -204,6 +204,6 @@ pub fn is_spent() -> bool {
 }
 
 /// Lua calls this after [`HOOK_INSTRUCTIONS`], and raises behind it where nothing is left.
-pub extern "C-unwind" fn hook(_: Lua, _: *mut super::ffi::Place) {
+pub extern "C-unwind" fn hook(_: Lua, _: *mut super::ffi::DebugInfo) {
     spend(HOOK_INSTRUCTIONS as u64 * version().costs().instruction);
 }

@@ -6,23 +6,23 @@ use super::ffi::Lua;
 /// It has a place of its own on the stack, above which its user works.
 pub struct Buffer {
     lua: Lua,
-    place: i32,
+    stack_index: i32,
     start: *mut u8,
     length: usize,
-    room: usize,
+    capacity: usize,
 }
 
 impl Buffer {
     /// A buffer on top of the stack.
     pub fn new(lua: Lua) -> Buffer {
-        let room = 128;
-        let start = lua.new_bytes(room);
+        let capacity = 128;
+        let start = lua.new_bytes(capacity);
         Buffer {
             lua,
-            place: lua.top(),
+            stack_index: lua.top(),
             start,
             length: 0,
-            room,
+            capacity,
         }
     }
 
@@ -79,15 +79,15 @@ impl Buffer {
     }
 
     fn reserve(&mut self, more: usize) {
-        if self.room - self.length >= more {
+        if self.capacity - self.length >= more {
             return;
         }
-        let room = self.length.saturating_add(more).max(self.room * 2);
-        let start = self.lua.new_bytes(room);
+        let capacity = self.length.saturating_add(more).max(self.capacity * 2);
+        let start = self.lua.new_bytes(capacity);
         // SAFETY: the new block is as large as the old one, and apart from it.
         unsafe { std::ptr::copy_nonoverlapping(self.start, start, self.length) };
-        self.lua.replace(self.place);
-        (self.start, self.room) = (start, room);
+        self.lua.replace(self.stack_index);
+        (self.start, self.capacity) = (start, capacity);
     }
 
     /// Puts the bytes on the stack as a string.

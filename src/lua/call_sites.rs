@@ -148,7 +148,7 @@ impl Registers {
     }
 
     /// `count` registers from `first`; all from there for the `None` of a variable number.
-    fn run(&self, first: usize, count: Option<usize>) -> Range<usize> {
+    fn range(&self, first: usize, count: Option<usize>) -> Range<usize> {
         first..count.map_or(self.0.len(), |count| first + count)
     }
 
@@ -276,7 +276,7 @@ impl Analysis {
                 return Some(vec![(next, registers), (next + 1, skipped)]);
             }
             op::RETURN => {
-                registers.require_plain(registers.run(a, b.checked_sub(1)))?;
+                registers.require_plain(registers.range(a, b.checked_sub(1)))?;
                 Vec::new()
             }
             op::FORPREP | op::FORLOOP => {
@@ -286,11 +286,11 @@ impl Analysis {
             }
             op::TFORLOOP => {
                 registers.require_plain(a..a + 3)?;
-                registers.clear(registers.run(a + 2, None))?;
+                registers.clear(registers.range(a + 2, None))?;
                 vec![next, next + 1]
             }
             op::SETLIST => {
-                registers.require_plain(registers.run(a, (b != 0).then_some(b + 1)))?;
+                registers.require_plain(registers.range(a, (b != 0).then_some(b + 1)))?;
                 vec![next + usize::from(c == 0)]
             }
             op::CLOSURE => vec![self.closure(scope, at, &mut registers)?],
@@ -318,7 +318,7 @@ impl Analysis {
         registers: &mut Registers,
     ) -> Option<()> {
         let (function, count) = (instruction.a(), instruction.b().checked_sub(1));
-        let arguments = registers.run(function + 1, count);
+        let arguments = registers.range(function + 1, count);
         registers.require_plain(arguments.clone())?;
         if registers.get(function)? == Value::Call {
             let name = registers.get(arguments.clone().next()?)?;
@@ -332,7 +332,7 @@ impl Analysis {
         } else {
             registers.require_plain([function])?;
         }
-        registers.clear(registers.run(function, None))
+        registers.clear(registers.range(function, None))
     }
 
     /// Analyses the function of a `CLOSURE`. Returns the instruction after the list of its upvalues.
@@ -376,7 +376,7 @@ fn assign(scope: Scope<'_>, instruction: Instruction, registers: &mut Registers)
             Value::Other
         }
         op::LOADNIL => return registers.clear(a..b + 1),
-        op::VARARG => return registers.clear(registers.run(a, b.checked_sub(1))),
+        op::VARARG => return registers.clear(registers.range(a, b.checked_sub(1))),
         op::SETTABLE => return registers.require_plain([a, b, c]),
         op::SETUPVAL if *scope.upvalues.get(b)? == Value::Other => {
             return registers.require_plain([a]);

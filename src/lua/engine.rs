@@ -25,7 +25,7 @@ use super::version::Version;
 use super::{budget, reply, setup};
 
 /// Where things are on the stack of each image.
-pub mod place {
+pub mod stack {
     /// The function that tells where an error came from.
     pub const HANDLER: i32 = 1;
     /// What turns the script or library, and what the run is given, into a function and its arguments.
@@ -176,7 +176,7 @@ impl Engine {
     ///
     /// # Errors
     /// Those of `add`, or where that took too much.
-    pub fn make<R>(
+    pub fn build_image<R>(
         &mut self,
         base: Base,
         add: impl FnOnce(Lua) -> Result<R, Error>,
@@ -210,7 +210,7 @@ impl Engine {
         let image = match self.cache.get(key) {
             Some(image) => image,
             None => {
-                let (image, ()) = self.make(key.base, add)?;
+                let (image, ()) = self.build_image(key.base, add)?;
                 self.cache.put(key, image)
             }
         };
@@ -231,10 +231,10 @@ impl Engine {
         };
         let failed = enter(&mut run, || {
             let top = lua.top();
-            lua.push_value(place::PREPARE);
-            lua.push_value(place::SCRIPT);
+            lua.push_value(stack::PREPARE);
+            lua.push_value(stack::SCRIPT);
             match lua.pcall(1, MULTIPLE, 0) {
-                0 => lua.pcall(lua.top() - top - 1, 1, place::HANDLER) != 0,
+                0 => lua.pcall(lua.top() - top - 1, 1, stack::HANDLER) != 0,
                 _ => true,
             }
         });

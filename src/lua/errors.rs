@@ -40,10 +40,10 @@ fn exceeded(setting: &str, value: u64) -> Error {
 /// Puts an error on the stack as `redis.pcall` answers it: a table whose field `err` begins with a code.
 pub fn push(lua: Lua, text: &[u8]) {
     let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
-    let begin = text.iter().position(|byte| !is_end(byte));
+    let start = text.iter().position(|byte| !is_end(byte));
     let end = text.iter().rposition(|byte| !is_end(byte));
-    let text = match (begin, end) {
-        (Some(begin), Some(end)) => &text[begin..=end],
+    let text = match (start, end) {
+        (Some(start), Some(end)) => &text[start..=end],
         _ => b"",
     };
     lua.new_table(0, 0);
@@ -68,10 +68,10 @@ pub fn raise(lua: Lua, text: &str) -> ! {
 /// The handler of errors that nobody catches: it makes a table of what was raised, and adds where it
 /// came from.
 pub extern "C-unwind" fn handler(lua: Lua) -> i32 {
-    let place = lua.place(1);
-    let place = match place.is_some_and(|place| place.is_native()) {
-        true => lua.place(2),
-        false => lua.place(1),
+    let frame = lua.debug_info(1);
+    let frame = match frame.is_some_and(|frame| frame.is_native()) {
+        true => lua.debug_info(2),
+        false => lua.debug_info(1),
     };
     if lua.kind(1) != Kind::Table {
         lua.set_top(1);
@@ -83,10 +83,10 @@ pub extern "C-unwind" fn handler(lua: Lua) -> i32 {
         lua.raw_set(2);
         lua.remove(1);
     }
-    if let Some(place) = place {
-        lua.push_bytes(place.source());
+    if let Some(frame) = frame {
+        lua.push_bytes(frame.source());
         lua.set_field(1, c"source");
-        lua.push_number(place.line.into());
+        lua.push_number(frame.line.into());
         lua.set_field(1, c"line");
     }
     1
@@ -109,7 +109,7 @@ pub enum Failure {
     Raised {
         text: String,
         /// Source and line.
-        place: Option<(String, String)>,
+        location: Option<(String, String)>,
     },
     /// Something that the handler could not work on.
     Broken(String),
@@ -133,17 +133,20 @@ impl Failure {
         };
         Failure::Raised {
             text: field("err").unwrap_or("ERR unknown error".into()),
-            place: field("source").zip(field("line")),
+            location: field("source").zip(field("line")),
         }
     }
 
     /// The client's reply, for a script or function that errors call `name`.
     pub fn reply(self, name: &str) -> Error {
         match self {
-            Failure::Raised { text, place: None } => Error::new(text),
             Failure::Raised {
                 text,
-                place: Some((source, line)),
+                location: None,
+            } => Error::new(text),
+            Failure::Raised {
+                text,
+                location: Some((source, line)),
             } => Error::new(format!("{text} script: {name}, on {source}:{line}.")),
             Failure::Broken(text) => {
                 let text: String = text.chars().take(100).collect();

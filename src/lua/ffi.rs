@@ -29,7 +29,7 @@ type Writer = unsafe extern "C" fn(*mut State, *const u8, usize, *mut c_void) ->
 pub const GLOBALS: c_int = -10002;
 
 /// The index of a closure's own value, counted from 1.
-pub const fn own(number: c_int) -> c_int {
+pub const fn upvalue_index(number: c_int) -> c_int {
     GLOBALS - number
 }
 
@@ -73,7 +73,7 @@ impl Kind {
 
 /// `lua_Debug`.
 #[repr(C)]
-pub struct Place {
+pub struct DebugInfo {
     event: c_int,
     name: *const c_char,
     name_kind: *const c_char,
@@ -159,12 +159,12 @@ unsafe extern "C-unwind" {
     fn lua_dump(lua: *mut State, write: Writer, data: *mut c_void) -> c_int;
     fn lua_sethook(
         lua: *mut State,
-        hook: extern "C-unwind" fn(Lua, *mut Place),
+        hook: extern "C-unwind" fn(Lua, *mut DebugInfo),
         mask: c_int,
         count: c_int,
     ) -> c_int;
-    fn lua_getstack(lua: *mut State, level: c_int, place: *mut Place) -> c_int;
-    fn lua_getinfo(lua: *mut State, what: *const c_char, place: *mut Place) -> c_int;
+    fn lua_getstack(lua: *mut State, level: c_int, place: *mut DebugInfo) -> c_int;
+    fn lua_getinfo(lua: *mut State, what: *const c_char, place: *mut DebugInfo) -> c_int;
     fn luaL_argerror(lua: *mut State, index: c_int, text: *const c_char) -> !;
     fn luaL_typerror(lua: *mut State, index: c_int, name: *const c_char) -> !;
     fn luaL_checktype(lua: *mut State, index: c_int, kind: c_int);
@@ -380,27 +380,27 @@ impl Lua {
     }
 
     /// Has `hook` called after every `instructions`, from now on.
-    pub fn set_hook(self, hook: extern "C-unwind" fn(Lua, *mut Place), instructions: c_int) {
+    pub fn set_hook(self, hook: extern "C-unwind" fn(Lua, *mut DebugInfo), instructions: c_int) {
         // SAFETY: as for the functions above.
         unsafe { lua_sethook(self.0, hook, HOOK_COUNT, instructions) };
     }
 
     /// Where the running code is at a level of calls: 0 is the function that asks.
-    pub fn place(self, level: c_int) -> Option<Place> {
+    pub fn debug_info(self, level: c_int) -> Option<DebugInfo> {
         // SAFETY: `lua_Debug` is numbers and pointers, which may be zero; `lua_getinfo` fills in what is
         // read.
         unsafe {
-            let mut place: Place = std::mem::zeroed();
-            if lua_getstack(self.0, level, &mut place) == 0 {
+            let mut info: DebugInfo = std::mem::zeroed();
+            if lua_getstack(self.0, level, &mut info) == 0 {
                 return None;
             }
-            lua_getinfo(self.0, c"Sl".as_ptr(), &mut place);
-            Some(place)
+            lua_getinfo(self.0, c"Sl".as_ptr(), &mut info);
+            Some(info)
         }
     }
 }
 
-impl Place {
+impl DebugInfo {
     /// Whether it is in a function that is not written in Lua.
     pub fn is_native(&self) -> bool {
         // SAFETY: `lua_getinfo` has set it to one of its words.

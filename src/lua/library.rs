@@ -7,12 +7,12 @@
 use crate::resp::Error;
 
 use super::errors::{self, Failure, raise};
-use super::ffi::{GLOBALS, Kind, Lua, own};
+use super::ffi::{GLOBALS, Kind, Lua, upvalue_index};
 use super::interface::{Function, Library, ScriptFlags};
 use super::shebang::{BAD_NAME, is_name};
 use super::{budget, redis, run};
 
-/// Where a library's tables are on the stack of its image, from `engine::place::SCRIPT` on: the
+/// Where a library's tables are on the stack of its image, from `engine::stack::SCRIPT` on: the
 /// functions by their names, and what was said of them.
 const DESCRIPTIONS: i32 = 1;
 const FLAGS: i32 = 2;
@@ -78,14 +78,14 @@ extern "C-unwind" fn register(lua: Lua) -> i32 {
         lua.bytes(first + 2);
     }
     lua.push_value(first);
-    lua.raw_get(own(1));
+    lua.raw_get(upvalue_index(1));
     if lua.kind(-1) != Kind::Nil {
         raise(lua, "ERR Function already exists in the library");
     }
     for (table, value) in [(1, 1), (2, 2), (3, 3)] {
         lua.push_value(first);
         lua.push_value(first + value);
-        lua.raw_set(own(table));
+        lua.raw_set(upvalue_index(table));
     }
     0
 }
@@ -251,13 +251,13 @@ fn read(lua: Lua, tables: i32) -> Vec<Function> {
     let top = lua.top();
     lua.push_nil();
     while lua.next(tables) != 0 {
-        let said = |table| {
+        let push_entry = |table| {
             lua.push_value(top + 1);
             lua.raw_get(tables + table);
         };
-        said(DESCRIPTIONS);
+        push_entry(DESCRIPTIONS);
         let description = lua.bytes(-1).map(errors::lossy);
-        said(FLAGS);
+        push_entry(FLAGS);
         let bits = lua.number(-1) as u32;
         let mut flags = ScriptFlags {
             has_shebang: true,

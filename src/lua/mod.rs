@@ -33,9 +33,9 @@ mod reply;
 mod run;
 mod setup;
 mod shebang;
+mod strings;
 #[cfg(test)]
 mod tests;
-mod text;
 mod version;
 
 use crate::resp::{Error, Reply};
@@ -44,7 +44,7 @@ pub use activity::{is_busy, warn_after_ms};
 pub use arena::mapped_bytes;
 use cache::Key;
 pub use call_sites::CallSite;
-use engine::{Base, place};
+use engine::{Base, stack};
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
 pub use version::Version;
@@ -62,7 +62,7 @@ fn base(version: Version, is_library: bool) -> Base {
 /// As Redis gives them: `ERR Error compiling script (new function): user_script:1: ..`.
 pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
     let (flags, body) = shebang::of_script(source)?;
-    engine::with(|engine| engine.make(base(version, false), |lua| compile(lua, body)))?;
+    engine::with(|engine| engine.build_image(base(version, false), |lua| compile(lua, body)))?;
     Ok(flags)
 }
 
@@ -70,7 +70,7 @@ pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
 pub fn calls_of(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
     let (_, body) = shebang::of_script(source).ok()?;
     let dump = |lua| compile(lua, body).map(|()| lua.dump());
-    let (_, dump) = engine::with(|engine| engine.make(base(version, false), dump)).ok()?;
+    let (_, dump) = engine::with(|engine| engine.build_image(base(version, false), dump)).ok()?;
     call_sites::of(&bytecode::read(&dump)?)
 }
 
@@ -98,10 +98,10 @@ pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
         {
             return loaded.clone();
         }
-        let made = engine.make(base(version, true), |lua| load(lua, source));
+        let made = engine.build_image(base(version, true), |lua| load(lua, source));
         let loaded = made.map(|(_, library)| library);
-        let is_kept = source.len() <= version.source_bytes_max();
-        engine.last_loaded = is_kept.then(|| (version, source.into(), loaded.clone()));
+        let is_cached = source.len() <= version.source_bytes_max();
+        engine.last_loaded = is_cached.then(|| (version, source.into(), loaded.clone()));
         loaded
     })
 }
@@ -140,7 +140,7 @@ fn compile(lua: Lua, body: &[u8]) -> Result<(), Error> {
 fn load(lua: Lua, source: &[u8]) -> Result<Library, Error> {
     check_length(source)?;
     let (name, body) = shebang::of_library(source)?;
-    library::load(lua, place::SCRIPT, name, body)
+    library::load(lua, stack::SCRIPT, name, body)
 }
 
 fn check_length(source: &[u8]) -> Result<(), Error> {

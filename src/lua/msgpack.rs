@@ -11,7 +11,7 @@ pub const FUNCTIONS: [(&str, Function); 4] = [
     ("unpack_one", unpack_one),
 ];
 
-pub const TEXTS: [(&str, &str); 4] = [
+pub const METADATA: [(&str, &str); 4] = [
     ("_NAME", "cmsgpack"),
     ("_VERSION", "lua-cmsgpack 0.4.0"),
     ("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo"),
@@ -85,9 +85,9 @@ fn put_length(out: &mut Buffer, length: usize, short: u8) {
     }
 }
 
-fn put_count(out: &mut Buffer, count: usize, few: u8, short: u8) {
+fn put_count(out: &mut Buffer, count: usize, fix_tag: u8, short: u8) {
     match count {
-        0..16 => out.put_byte(few | count as u8),
+        0..16 => out.put_byte(fix_tag | count as u8),
         _ => put_length(out, count, short),
     }
 }
@@ -95,7 +95,7 @@ fn put_count(out: &mut Buffer, count: usize, few: u8, short: u8) {
 fn put_number(out: &mut Buffer, number: f64) {
     const END: f64 = 9_223_372_036_854_775_808.0;
     if number.fract() == 0.0 && (-END..END).contains(&number) {
-        return put_whole(out, number as i64);
+        return put_integer(out, number as i64);
     }
     match number as f32 {
         short if f64::from(short) == number => {
@@ -109,7 +109,7 @@ fn put_number(out: &mut Buffer, number: f64) {
     }
 }
 
-fn put_whole(out: &mut Buffer, number: i64) {
+fn put_integer(out: &mut Buffer, number: i64) {
     let bytes = number.to_be_bytes();
     let (kind, length) = match number {
         -32..128 => return out.put_byte(number as u8),
@@ -129,7 +129,7 @@ fn put_whole(out: &mut Buffer, number: i64) {
 /// The length of the table on top of the stack, if its keys are those from 1 on without a hole.
 fn array_length(lua: Lua) -> Option<i32> {
     let top = lua.top();
-    let (mut count, mut most) = (0, 0.0);
+    let (mut count, mut max_index) = (0, 0.0);
     lua.push_nil();
     while lua.next(top) != 0 {
         lua.pop(1);
@@ -141,10 +141,10 @@ fn array_length(lua: Lua) -> Option<i32> {
             lua.set_top(top);
             return None;
         }
-        most = key.max(most);
+        max_index = key.max(max_index);
         count += 1;
     }
-    (f64::from(count) == most).then_some(count)
+    (f64::from(count) == max_index).then_some(count)
 }
 
 fn put_map(lua: Lua, out: &mut Buffer, depth: i32) {
@@ -238,7 +238,7 @@ impl<'t> Reader<'t> {
     }
 
     /// A whole number without a sign, of so many bytes.
-    fn whole(&mut self, length: usize) -> Read<u64> {
+    fn unsigned(&mut self, length: usize) -> Read<u64> {
         let bytes = self.take(length)?.iter();
         Ok(bytes.fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
@@ -246,7 +246,7 @@ impl<'t> Reader<'t> {
     /// The same with a sign.
     fn signed(&mut self, length: usize) -> Read<f64> {
         let unused = 64 - 8 * length as u32;
-        Ok((((self.whole(length)? << unused) as i64) >> unused) as f64)
+        Ok((((self.unsigned(length)? << unused) as i64) >> unused) as f64)
     }
 
     /// Puts the next value on the stack.
@@ -268,21 +268,21 @@ impl<'t> Reader<'t> {
             0xA0..=0xBF => lua.push_bytes(self.take((kind & 31).into())?),
             0xC0 => lua.push_nil(),
             0xC2 | 0xC3 => lua.push_boolean(kind == 0xC3),
-            0xCA => lua.push_number(f32::from_bits(self.whole(4)? as u32).into()),
-            0xCB => lua.push_number(f64::from_bits(self.whole(8)?)),
+            0xCA => lua.push_number(f32::from_bits(self.unsigned(4)? as u32).into()),
+            0xCB => lua.push_number(f64::from_bits(self.unsigned(8)?)),
             // The largest come out below zero.
-            0xCC..=0xCF => lua.push_number(self.whole(1 << (kind - 0xCC))? as i64 as f64),
+            0xCC..=0xCF => lua.push_number(self.unsigned(1 << (kind - 0xCC))? as i64 as f64),
             0xD0..=0xD3 => lua.push_number(self.signed(1 << (kind - 0xD0))?),
             0xD9..=0xDB => {
-                let length = self.whole(1 << (kind - 0xD9))?;
+                let length = self.unsigned(1 << (kind - 0xD9))?;
                 lua.push_bytes(self.take(length as usize)?);
             }
             0xDC | 0xDD => {
-                let count = self.whole(2 << (kind - 0xDC))?;
+                let count = self.unsigned(2 << (kind - 0xDC))?;
                 return self.array(count, depth);
             }
             0xDE | 0xDF => {
-                let count = self.whole(2 << (kind - 0xDE))?;
+                let count = self.unsigned(2 << (kind - 0xDE))?;
                 return self.map(count, depth);
             }
             _ => return Err("Bad data format in input."),

@@ -48,7 +48,7 @@ pub fn read(text: &[u8], at: usize) -> Option<(f64, usize)> {
 }
 
 /// As a processor of the x86 family turns a number into an `int`: what does not fit is the smallest.
-pub fn cut_to_int(number: f64) -> i32 {
+pub fn truncate_i32(number: f64) -> i32 {
     match number > f64::from(i32::MIN) - 1.0 && number < f64::from(i32::MAX) + 1.0 {
         true => number as i32,
         false => i32::MIN,
@@ -56,7 +56,7 @@ pub fn cut_to_int(number: f64) -> i32 {
 }
 
 /// The same for 64 bits.
-pub fn cut_to_long(number: f64) -> i64 {
+pub fn truncate_i64(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;
     match (-END..END).contains(&number) {
         true => number as i64,
@@ -65,11 +65,11 @@ pub fn cut_to_long(number: f64) -> i64 {
 }
 
 /// The same without a sign: what is too large is 0.
-pub fn cut_to_unsigned(number: f64) -> u64 {
+pub fn truncate_u64(number: f64) -> u64 {
     const END: f64 = 18_446_744_073_709_551_616.0;
     match number >= 0.0 {
         true if number < END => number as u64,
         true => 0,
-        false => cut_to_long(number) as u64,
+        false => truncate_i64(number) as u64,
     }
 }

@@ -14,18 +14,18 @@
 
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua};
-use super::number::cut_to_unsigned;
+use super::number::truncate_u64;
 use super::pattern::until_zero;
 
 pub const FUNCTIONS: [(&str, Function); 3] = [("pack", pack), ("size", size), ("unpack", unpack)];
 
 /// Bytes of a whole number.
-const WHOLE_MAX: usize = 32;
+const INTEGER_BYTES_MAX: usize = 32;
 
 struct Format<'f> {
     lua: Lua,
     rest: &'f [u8],
-    is_big: bool,
+    is_big_endian: bool,
     align: usize,
 }
 
@@ -33,7 +33,7 @@ struct Format<'f> {
 struct Item {
     letter: u8,
     size: usize,
-    gap: usize,
+    padding: usize,
 }
 
 impl<'f> Format<'f> {
@@ -41,7 +41,7 @@ impl<'f> Format<'f> {
         Format {
             lua,
             rest: until_zero(lua.check_bytes(1)),
-            is_big: cfg!(target_endian = "big"),
+            is_big_endian: cfg!(target_endian = "big"),
             align: 1,
         }
     }
@@ -74,14 +74,14 @@ impl<'f> Format<'f> {
             b'l' | b'L' | b'T' | b'd' => 8,
             b'c' => self.number(1),
             b'i' | b'I' => match self.number(4) {
-                size if size > WHOLE_MAX => self.lua.fail_with(format!(
-                    "integral size {size} is larger than limit of {WHOLE_MAX}"
+                size if size > INTEGER_BYTES_MAX => self.lua.fail_with(format!(
+                    "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
                 )),
                 size => size,
             },
             _ => 0,
         };
-        let gap = match letter {
+        let padding = match letter {
             b'c' => 0,
             _ if size == 0 => 0,
             _ => {
@@ -89,15 +89,19 @@ impl<'f> Format<'f> {
                 (size - (at & (size - 1))) & (size - 1)
             }
         };
-        Some(Item { letter, size, gap })
+        Some(Item {
+            letter,
+            size,
+            padding,
+        })
     }
 
     /// Follows a letter that stands for no value.
     fn control(&mut self, letter: u8) {
         match letter {
             b' ' => {}
-            b'>' => self.is_big = true,
-            b'<' => self.is_big = false,
+            b'>' => self.is_big_endian = true,
+            b'<' => self.is_big_endian = false,
             b'!' => match self.number(8) {
                 align if !align.is_power_of_two() => self
                     .lua
@@ -116,7 +120,7 @@ impl<'f> Format<'f> {
 
     /// Turns bytes of the format's order into those with the lowest first, and back.
     fn order(&self, bytes: &mut [u8]) {
-        if self.is_big {
+        if self.is_big_endian {
             bytes.reverse();
         }
     }
@@ -130,13 +134,13 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
     let mut out = Buffer::new(lua);
     let mut index = 2;
     while let Some(item) = format.next(out.len()) {
-        out.fill_zeros(item.gap);
+        out.fill_zeros(item.padding);
         match item.letter {
             b'x' => out.put_byte(0),
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                 let number = check_number(lua, index, count);
-                let mut bytes = [0; WHOLE_MAX];
-                bytes[..8].copy_from_slice(&cut_to_unsigned(number).to_le_bytes());
+                let mut bytes = [0; INTEGER_BYTES_MAX];
+                bytes[..8].copy_from_slice(&truncate_u64(number).to_le_bytes());
                 format.order(&mut bytes[..item.size]);
                 out.put(&bytes[..item.size]);
                 index += 1;
@@ -195,7 +199,7 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
         None => lua.fail_argument(2, c"data string too short"),
     };
     while let Some(item) = format.next(at) {
-        at = at.wrapping_add(item.gap);
+        at = at.wrapping_add(item.padding);
         let bytes = part(at, item.size);
         if lua.check_stack(4) == 0 {
             lua.fail("stack overflow (too many results)");
@@ -204,7 +208,11 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
         match item.letter {
             b'x' => {}
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                let number = whole(bytes, format.is_big, item.letter.is_ascii_lowercase());
+                let number = decode_integer(
+                    bytes,
+                    format.is_big_endian,
+                    item.letter.is_ascii_lowercase(),
+                );
                 lua.push_number(number);
                 count += 1;
             }
@@ -226,7 +234,7 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
                 if count == 0 || !matches!(lua.kind(-1), Kind::Number) {
                     lua.fail("format 'c0' needs a previous size");
                 }
-                size = cut_to_unsigned(lua.number(-1)) as usize;
+                size = truncate_u64(lua.number(-1)) as usize;
                 lua.pop(1);
                 lua.push_bytes(part(at, size));
             }
@@ -252,9 +260,9 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
 }
 
 /// A whole number of any size: beyond 8 bytes, the highest ones are lost.
-fn whole(bytes: &[u8], is_big: bool, is_signed: bool) -> f64 {
+fn decode_integer(bytes: &[u8], is_big_endian: bool, is_signed: bool) -> f64 {
     let join = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
-    let number = match is_big {
+    let number = match is_big_endian {
         true => bytes.iter().fold(0, join),
         false => bytes.iter().rev().fold(0, join),
     };
@@ -278,7 +286,7 @@ extern "C-unwind" fn size(lua: Lua) -> i32 {
             letter if !letter.is_ascii_alphanumeric() => format.control(letter),
             _ => {}
         }
-        at = at.saturating_add(item.gap + item.size);
+        at = at.saturating_add(item.padding + item.size);
     }
     lua.push_number(at as f64);
     1

@@ -15,16 +15,16 @@ const STEP_WORK: u64 = 4;
 
 /// Why there is no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum MatchError {
     /// An error in the pattern.
     Malformed(&'static str),
     /// The script has done all it may.
-    Spent,
+    OutOfBudget,
 }
 
-use Refusal::Malformed;
+use MatchError::Malformed;
 
-type Found = Result<Option<usize>, Refusal>;
+type MatchResult = Result<Option<usize>, MatchError>;
 
 /// What a capture holds, as positions in the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Capture {
     Open(usize),
     Closed(usize, usize),
     /// `()`: the place itself.
-    Place(usize),
+    Position(usize),
 }
 
 /// One search in a text.
@@ -59,9 +59,9 @@ impl<'t> Matcher<'t> {
     }
 
     /// Where the match ends that begins at `from`.
-    pub fn match_at(&mut self, from: usize) -> Found {
+    pub fn match_at(&mut self, from: usize) -> MatchResult {
         (self.count, self.depth) = (0, 0);
-        let found = self.items(from, 0);
+        let found = self.match_items(from, 0);
         budget::spend(STEP_WORK * std::mem::take(&mut self.steps));
         found
     }
@@ -80,36 +80,36 @@ impl<'t> Matcher<'t> {
         self.text.get(at).copied().unwrap_or(0)
     }
 
-    fn step(&mut self) -> Result<(), Refusal> {
+    fn step(&mut self) -> Result<(), MatchError> {
         self.steps += 1;
         if self.steps < STEPS {
             return Ok(());
         }
         budget::spend(STEP_WORK * std::mem::take(&mut self.steps));
         match budget::is_spent() {
-            true => Err(Refusal::Spent),
+            true => Err(MatchError::OutOfBudget),
             false => Ok(()),
         }
     }
 
-    /// As [`Matcher::items`], for something that goes on when there is no match.
-    fn rest(&mut self, at: usize, item: usize) -> Found {
+    /// As [`Matcher::match_items`], for something that goes on when there is no match.
+    fn match_rest(&mut self, at: usize, item: usize) -> MatchResult {
         if self.depth == DEPTH_MAX {
             return Err(Malformed("pattern too complex"));
         }
         self.depth += 1;
-        let found = self.items(at, item);
+        let found = self.match_items(at, item);
         self.depth -= 1;
         found
     }
 
     /// Where the match of the pattern from `item` on ends, with the text from `at` on.
-    fn items(&mut self, mut at: usize, mut item: usize) -> Found {
+    fn match_items(&mut self, mut at: usize, mut item: usize) -> MatchResult {
         loop {
             self.step()?;
             match (self.item(item), self.item(item + 1)) {
                 (0, _) => return Ok(Some(at)),
-                (b'(', b')') => return self.open(at, item + 2, Capture::Place(at)),
+                (b'(', b')') => return self.open(at, item + 2, Capture::Position(at)),
                 (b'(', _) => return self.open(at, item + 1, Capture::Open(at)),
                 (b')', _) => return self.close(at, item + 1),
                 (b'$', 0) => return Ok((at == self.text.len()).then_some(at)),
@@ -134,7 +134,7 @@ impl<'t> Matcher<'t> {
                     item = end;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    let Some(end) = self.again(at, digit)? else {
+                    let Some(end) = self.backreference(at, digit)? else {
                         return Ok(None);
                     };
                     (at, item) = (end, item + 2);
@@ -144,14 +144,14 @@ impl<'t> Matcher<'t> {
                     let is_match = self.is_match(at, item, end);
                     match self.item(end) {
                         b'?' => {
-                            if is_match && let Some(found) = self.rest(at + 1, end + 1)? {
+                            if is_match && let Some(found) = self.match_rest(at + 1, end + 1)? {
                                 return Ok(Some(found));
                             }
                             item = end + 1;
                         }
-                        b'*' => return self.many(at, item, end),
-                        b'+' if is_match => return self.many(at + 1, item, end),
-                        b'-' => return self.few(at, item, end),
+                        b'*' => return self.match_greedy(at, item, end),
+                        b'+' if is_match => return self.match_greedy(at + 1, item, end),
+                        b'-' => return self.match_lazy(at, item, end),
                         b'+' => return Ok(None),
                         _ if !is_match => return Ok(None),
                         _ => (at, item) = (at + 1, end),
@@ -162,7 +162,7 @@ impl<'t> Matcher<'t> {
     }
 
     /// Where the single item ends that begins at `item`.
-    fn item_end(&mut self, item: usize) -> Result<usize, Refusal> {
+    fn item_end(&mut self, item: usize) -> Result<usize, MatchError> {
         let mut at = item + 1;
         match self.item(item) {
             b'%' if self.item(at) == 0 => Err(Malformed("malformed pattern (ends with '%')")),
@@ -233,7 +233,7 @@ impl<'t> Matcher<'t> {
     }
 
     /// `%bxy`: from an `x` to the `y` that closes it.
-    fn balanced(&mut self, from: usize, pair: usize) -> Found {
+    fn balanced(&mut self, from: usize, pair: usize) -> MatchResult {
         let (open, close) = (self.item(pair), self.item(pair + 1));
         if open == 0 || close == 0 {
             return Err(Malformed("unbalanced pattern"));
@@ -258,14 +258,14 @@ impl<'t> Matcher<'t> {
     }
 
     /// As many as there are, and fewer where the rest does not match.
-    fn many(&mut self, from: usize, item: usize, end: usize) -> Found {
+    fn match_greedy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
         let mut at = from;
         while self.is_match(at, item, end) {
             self.step()?;
             at += 1;
         }
         loop {
-            if let Some(found) = self.rest(at, end + 1)? {
+            if let Some(found) = self.match_rest(at, end + 1)? {
                 return Ok(Some(found));
             }
             if at == from {
@@ -276,10 +276,10 @@ impl<'t> Matcher<'t> {
     }
 
     /// None, and more where the rest does not match.
-    fn few(&mut self, from: usize, item: usize, end: usize) -> Found {
+    fn match_lazy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
         let mut at = from;
         loop {
-            if let Some(found) = self.rest(at, end + 1)? {
+            if let Some(found) = self.match_rest(at, end + 1)? {
                 return Ok(Some(found));
             }
             if !self.is_match(at, item, end) {
@@ -289,20 +289,20 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    fn open(&mut self, at: usize, item: usize, capture: Capture) -> Found {
+    fn open(&mut self, at: usize, item: usize, capture: Capture) -> MatchResult {
         if self.count == CAPTURES_MAX {
             return Err(Malformed("too many captures"));
         }
         self.captures[self.count] = capture;
         self.count += 1;
-        let found = self.rest(at, item)?;
+        let found = self.match_rest(at, item)?;
         if found.is_none() {
             self.count -= 1;
         }
         Ok(found)
     }
 
-    fn close(&mut self, at: usize, item: usize) -> Found {
+    fn close(&mut self, at: usize, item: usize) -> MatchResult {
         let is_open = |capture: &Capture| matches!(capture, Capture::Open(_));
         let Some(number) = self.captures().iter().rposition(is_open) else {
             return Err(Malformed("invalid pattern capture"));
@@ -311,7 +311,7 @@ impl<'t> Matcher<'t> {
         if let Capture::Open(from) = open {
             self.captures[number] = Capture::Closed(from, at);
         }
-        let found = self.rest(at, item)?;
+        let found = self.match_rest(at, item)?;
         if found.is_none() {
             self.captures[number] = open;
         }
@@ -319,11 +319,11 @@ impl<'t> Matcher<'t> {
     }
 
     /// `%1`: what a capture has matched, once more.
-    fn again(&mut self, at: usize, digit: u8) -> Found {
+    fn backreference(&mut self, at: usize, digit: u8) -> MatchResult {
         let number = usize::from(digit).checked_sub(usize::from(b'1'));
         match number.and_then(|number| self.captures().get(number).copied()) {
             None | Some(Capture::Open(_)) => Err(Malformed("invalid capture index")),
-            Some(Capture::Place(_)) => Ok(None),
+            Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Closed(from, to)) => {
                 self.steps += (to - from) as u64 / 16;
                 let is_same = self.text[at..].starts_with(&self.text[from..to]);

@@ -6,14 +6,14 @@ use super::run;
 pub const FUNCTIONS: [(&str, Function); 2] = [("random", random), ("randomseed", seed)];
 
 /// A linear congruential generator over 48 bits, that of `drand48`; the upper 31 are a number.
-fn draw(state: &mut u64) -> f64 {
+fn next_random(state: &mut u64) -> f64 {
     *state = state.wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & ((1 << 48) - 1);
     let number = (*state >> 17) as u32;
     f64::from(number % i32::MAX as u32) / f64::from(i32::MAX)
 }
 
 extern "C-unwind" fn random(lua: Lua) -> i32 {
-    let ratio = run::current().map_or(0.0, |run| draw(&mut run.seed));
+    let ratio = run::current().map_or(0.0, |run| next_random(&mut run.seed));
     let bound = |index| lua.check_integer(index) as i32;
     let (low, high) = match lua.top() {
         0 => {

@@ -13,7 +13,7 @@ use super::{activity, budget, reply};
 const CALL_WORK: u64 = 500;
 
 /// A command may take far longer than it is charged for.
-const CALLS_PER_CHECKPOINT: u64 = 8;
+const CALLS_PER_TICK: u64 = 8;
 
 /// What scripts and functions have.
 pub const FUNCTIONS: [(&str, Function); 8] = [
@@ -125,8 +125,8 @@ fn put_number(out: &mut Vec<u8>, number: f64) {
         return out.extend_from_slice(sign);
     }
     match number as i64 {
-        whole if whole as f64 == number && whole.unsigned_abs() < 1 << 53 => {
-            out.extend_from_slice(itoa::Buffer::new().format(whole).as_bytes());
+        integer if integer as f64 == number && integer.unsigned_abs() < 1 << 53 => {
+            out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
         }
         _ => out.extend_from_slice(format_double(number).as_bytes()),
     }
@@ -145,8 +145,8 @@ fn call_server(lua: Lua) -> bool {
         .call(Args::new(&run.arguments, &run.spans), run.protocol);
     budget::spend(run.server.work());
     run.calls += 1;
-    if run.calls.is_multiple_of(CALLS_PER_CHECKPOINT) {
-        activity::checkpoint();
+    if run.calls.is_multiple_of(CALLS_PER_TICK) {
+        activity::tick();
     }
     reply::push(lua, &run.reply, run.protocol);
     let is_error = match &run.reply {

@@ -3,10 +3,10 @@
 use crate::limits::SCRIPT_REPLY_DEPTH_MAX;
 use crate::resp::{Error, Protocol, Reply, Token, format_double, parse_double, parse_int};
 
-use super::engine::place;
+use super::engine::stack;
 use super::ffi::{Kind, Lua};
 use super::interface::Input;
-use super::number::cut_to_long;
+use super::number::truncate_i64;
 
 /// Names of fields with a meaning. They lie on the stack of every image, so that a result is read
 /// without allocating.
@@ -27,7 +27,7 @@ pub const FIELDS: [&str; 11] = [
 /// Puts the value of a field on the stack, outside of any protected call.
 pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
     let number = FIELDS.iter().position(|field| *field == name);
-    lua.push_value(place::FIELDS + number.unwrap_or(0) as i32);
+    lua.push_value(stack::FIELDS + number.unwrap_or(0) as i32);
     lua.raw_get(table);
     lua.kind(-1)
 }
@@ -72,7 +72,7 @@ impl Reader {
             }
             Kind::Boolean if self.script == Protocol::Resp3 => Reply::Bool(lua.is_true(index)),
             Kind::Boolean if lua.is_true(index) => Reply::Int(1),
-            Kind::Number => Reply::Int(cut_to_long(lua.number(index))),
+            Kind::Number => Reply::Int(truncate_i64(lua.number(index))),
             Kind::Table if depth == 0 || lua.check_stack(8) == 0 => {
                 Error::fixed("ERR reached lua stack limit").into()
             }
@@ -281,12 +281,12 @@ pub fn push_items<I: ExactSizeIterator>(
     has_holes: bool,
     mut push: impl FnMut(Lua, I::Item),
 ) {
-    let room = match items.len() {
+    let capacity = match items.len() {
         0 => 0,
         _ if has_holes => 0,
         count => count.next_power_of_two(),
     };
-    lua.new_table(i32::try_from(room).unwrap_or(0), 0);
+    lua.new_table(i32::try_from(capacity).unwrap_or(0), 0);
     for (at, item) in (1..).zip(items) {
         push(lua, item);
         lua.raw_set_at(-2, at);

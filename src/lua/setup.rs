@@ -8,12 +8,12 @@ use super::ffi::{
 use super::reply::FIELDS;
 use super::version::Version;
 use super::{
-    base, bits, budget, engine, errors, json, library, msgpack, packing, random, redis, text,
+    base, bits, budget, engine, errors, json, library, msgpack, packing, random, redis, strings,
 };
 
 /// Globals that scripts do not have: what reads files, writes to the terminal, or could have a function
 /// called while garbage is collected.
-const WITHOUT: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
+const REMOVED_GLOBALS: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
 
 /// Where the mark `quorate_locked` of `guard.h` lies in a table: `marked`, behind `next` and `tt`.
 const MARKED: usize = 9;
@@ -38,7 +38,7 @@ pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
     }
 }
 
-/// Its results are what lies on the stack of each image (`engine::place`).
+/// Its results are what lies on the stack of each image (`engine::stack`).
 extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.get_field(GLOBALS, c"redis");
@@ -113,13 +113,13 @@ fn open_libraries(lua: Lua) {
     }
     lua.push_value(GLOBALS);
     add(lua, &base::FUNCTIONS);
-    for name in WITHOUT {
+    for name in REMOVED_GLOBALS {
         lua.push_nil();
         lua.set_field(-2, name);
     }
     lua.pop(1);
     lua.get_field(GLOBALS, c"string");
-    add(lua, &text::FUNCTIONS);
+    add(lua, &strings::FUNCTIONS);
     lua.push_nil();
     lua.set_field(-2, c"dump");
     lua.pop(1);
@@ -141,7 +141,7 @@ fn open_libraries(lua: Lua) {
     lua.set_field(GLOBALS, c"cjson");
     lua.new_table(0, 0);
     add(lua, &msgpack::FUNCTIONS);
-    for (name, text) in msgpack::TEXTS {
+    for (name, text) in msgpack::METADATA {
         lua.push_bytes(name.as_bytes());
         lua.push_bytes(text.as_bytes());
         lua.raw_set(-3);

@@ -43,8 +43,8 @@ pub struct CommandMetrics {
 impl CommandMetrics {
     /// Counts an execution, and its time where it was taken.
     #[inline]
-    pub fn ran(&mut self, id: u16, failed: bool, time: Option<(u64, u64)>) {
-        let stats = self.of(id);
+    pub fn record_call(&mut self, id: u16, failed: bool, time: Option<(u64, u64)>) {
+        let stats = self.stats_mut(id);
         stats.calls += 1;
         stats.failed += failed as u64;
         if let Some((ns, weight)) = time {
@@ -58,18 +58,18 @@ impl CommandMetrics {
 
     /// Counts one that was refused before it was executed.
     #[inline]
-    pub fn rejected(&mut self, id: u16) {
-        self.of(id).rejected += 1;
+    pub fn record_rejected(&mut self, id: u16) {
+        self.stats_mut(id).rejected += 1;
     }
 
     /// Counts what came as `id` as `other`.
     pub fn rename(&mut self, id: u16, other: u16) {
-        let stats = std::mem::take(self.of(id));
-        self.of(other).merge(&stats);
+        let stats = std::mem::take(self.stats_mut(id));
+        self.stats_mut(other).merge(&stats);
     }
 
     #[inline]
-    fn of(&mut self, id: u16) -> &mut CommandStats {
+    fn stats_mut(&mut self, id: u16) -> &mut CommandStats {
         let at = id as usize;
         if at >= self.by_id.len() {
             self.grow(at);
@@ -93,7 +93,7 @@ impl CommandMetrics {
 
     pub fn merge(&mut self, other: &CommandMetrics) {
         for (id, stats) in other.iter() {
-            self.of(id).merge(stats);
+            self.stats_mut(id).merge(stats);
         }
     }
 
@@ -112,12 +112,12 @@ mod tests {
     #[test]
     fn commands_are_counted_by_id() {
         let mut core = CommandMetrics::default();
-        core.ran(7, false, Some((1_000, 1)));
-        core.ran(7, true, Some((3_000, 1)));
-        core.rejected(400);
+        core.record_call(7, false, Some((1_000, 1)));
+        core.record_call(7, true, Some((3_000, 1)));
+        core.record_rejected(400);
         let mut other = CommandMetrics::default();
-        other.ran(7, false, Some((2_000, 4)));
-        (0..3).for_each(|_| other.ran(7, false, None));
+        other.record_call(7, false, Some((2_000, 4)));
+        (0..3).for_each(|_| other.record_call(7, false, None));
         core.merge(&other);
         let seen: Vec<_> = core.iter().map(|(id, stats)| (id, stats.clone())).collect();
         assert_eq!(seen.len(), 2);

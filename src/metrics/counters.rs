@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use crate::escape;
 use crate::limits::ERROR_CODES_MAX;
 
+use super::acl_log::{AclLog, AclLogEntry};
 use super::commands::CommandMetrics;
 use super::events::LatencyEvents;
-use super::refusals::{Refusal, Refusals};
+use super::iteration::IterationBudget;
 use super::slowlog::SlowLog;
 use super::stages::Stages;
 use super::timing::Timing;
-use super::turn::Turn;
 
 /// Plain counters, since the start or `CONFIG RESETSTAT`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,9 +20,9 @@ pub struct Counters {
     /// Refused for `maxclients` or protected mode.
     pub connections_rejected: u64,
     /// Closed because they read too slowly (`client-output-buffer-limit`).
-    pub connections_overflowed: u64,
+    pub output_limit_disconnections: u64,
     /// Closed because too many of their requests had to wait (`client-query-buffer-limit`).
-    pub connections_overfed: u64,
+    pub query_limit_disconnections: u64,
     /// Closed because all together took too much memory (`maxmemory-clients`).
     pub connections_evicted: u64,
     /// Subscribers that were closed because a message for them was dropped.
@@ -67,8 +67,8 @@ impl Counters {
         let Counters {
             connections_received,
             connections_rejected,
-            connections_overflowed,
-            connections_overfed,
+            output_limit_disconnections,
+            query_limit_disconnections,
             connections_evicted,
             subscribers_disconnected,
             messages_dropped,
@@ -96,8 +96,8 @@ impl Counters {
         } = other;
         self.connections_received += connections_received;
         self.connections_rejected += connections_rejected;
-        self.connections_overflowed += connections_overflowed;
-        self.connections_overfed += connections_overfed;
+        self.output_limit_disconnections += output_limit_disconnections;
+        self.query_limit_disconnections += query_limit_disconnections;
         self.connections_evicted += connections_evicted;
         self.subscribers_disconnected += subscribers_disconnected;
         self.messages_dropped += messages_dropped;
@@ -177,8 +177,8 @@ pub struct CoreMetrics {
     pub errors: ErrorCounts,
     pub stages: Stages,
     pub slow: SlowLog,
-    pub refusals: Refusals,
-    pub turn: Turn,
+    pub acl_log: AclLog,
+    pub iteration: IterationBudget,
     pub events: LatencyEvents,
     /// Short commands, for [`Timing`].
     sampled: u32,
@@ -188,30 +188,30 @@ impl CoreMetrics {
     /// Begins to time a command, if it is to be timed.
     #[inline]
     pub fn time(&mut self, short: bool) -> Timing {
-        Timing::begin(short, &mut self.sampled)
+        Timing::start(short, &mut self.sampled)
     }
 
     /// Counts a command that ran, with its error if it failed. Answers the microseconds that it
     /// took, where they were taken.
     #[inline]
-    pub fn ran(&mut self, id: u16, timing: Timing, error: Option<&str>) -> Option<u64> {
+    pub fn record_call(&mut self, id: u16, timing: Timing, error: Option<&str>) -> Option<u64> {
         let time = timing.end();
         self.counters.commands_processed += 1;
-        self.commands.ran(id, error.is_some(), time);
+        self.commands.record_call(id, error.is_some(), time);
         if let Some(error) = error {
             self.error_replied(error);
         }
         time.map(|(ns, weight)| {
-            self.turn.spend(ns * weight);
+            self.iteration.spend(ns * weight);
             ns / 1000
         })
     }
 
     /// Counts a command that ran in pieces, which took `ns` together.
     #[inline]
-    pub fn ran_split(&mut self, id: u16, ns: u64) {
+    pub fn record_split_call(&mut self, id: u16, ns: u64) {
         self.counters.commands_processed += 1;
-        self.commands.ran(id, false, Some((ns, 1)));
+        self.commands.record_call(id, false, Some((ns, 1)));
     }
 
     /// Adds what another core counted. O(commands x places of a histogram): for `INFO`, not for a
@@ -234,29 +234,35 @@ impl CoreMetrics {
     /// Counts something that a user was refused, and keeps it with at most `len_max` others: as core
     /// `place.0` of `place.1`.
     #[cold]
-    pub fn refused(&mut self, refusal: Refusal, place: (usize, usize), len_max: usize) {
+    pub fn record_denial(
+        &mut self,
+        entry: AclLogEntry,
+        core_and_count: (usize, usize),
+        len_max: usize,
+    ) {
         let counters = &mut self.counters;
-        *match refusal.reason {
+        *match entry.reason {
             "auth" => &mut counters.refused_logins,
             "command" => &mut counters.refused_commands,
             "key" => &mut counters.refused_keys,
             _ => &mut counters.refused_channels,
         } += 1;
-        self.refusals.push(refusal, place.0, place.1, len_max);
+        self.acl_log
+            .push(entry, core_and_count.0, core_and_count.1, len_max);
     }
 
     /// Back to nothing (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
         // As in Redis these have commands of their own.
-        let (slow, events, refusals) = (
+        let (slow, events, acl_log) = (
             std::mem::take(&mut self.slow),
             std::mem::take(&mut self.events),
-            std::mem::take(&mut self.refusals),
+            std::mem::take(&mut self.acl_log),
         );
         *self = CoreMetrics {
             slow,
             events,
-            refusals,
+            acl_log,
             ..CoreMetrics::default()
         };
     }
@@ -268,13 +274,15 @@ mod tests {
     use crate::metrics::Stage;
 
     #[test]
-    fn cores_add_up() {
+    fn merge_sums_the_metrics_of_all_cores() {
         let mut sum = CoreMetrics::default();
         for core in 1..=3u64 {
             let mut metrics = CoreMetrics::default();
             metrics.counters.commands_processed = core;
             metrics.counters.commands_sent = 10 * core;
-            metrics.commands.ran(1, false, Some((100 * core, 1)));
+            metrics
+                .commands
+                .record_call(1, false, Some((100 * core, 1)));
             metrics.error_replied("WRONGTYPE Operation ..");
             metrics.stages.record(Stage::Sync, core);
             sum.merge(&metrics);
@@ -286,7 +294,7 @@ mod tests {
         );
         assert_eq!(sum.commands.iter().next().unwrap().1.ns, 600);
         assert_eq!(sum.errors.iter().collect::<Vec<_>>(), [("WRONGTYPE", 3)]);
-        assert_eq!(sum.stages.of(Stage::Sync).count(), 3);
+        assert_eq!(sum.stages.histogram(Stage::Sync).count(), 3);
         sum.reset();
         assert_eq!(sum, CoreMetrics::default());
     }

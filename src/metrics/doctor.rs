@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_stage_is_named() {
+    fn doctor_names_the_slowest_stage() {
         let mut stages = Stages::default();
         assert!(doctor(&stages).starts_with("No write"));
         stages.record(Stage::Queue, 1_000);

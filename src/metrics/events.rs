@@ -26,7 +26,7 @@ pub struct LatencyEvents(Vec<LatencyEvent>);
 
 impl LatencyEvents {
     /// Keeps that an event took `ms` in the second `time_s`.
-    pub fn note(&mut self, name: &'static str, time_s: u64, ms: u64) {
+    pub fn record(&mut self, name: &'static str, time_s: u64, ms: u64) {
         let at = self.0.iter().position(|event| event.name == name);
         let at = at.unwrap_or_else(|| {
             self.0.push(LatencyEvent {
@@ -38,12 +38,12 @@ impl LatencyEvents {
         });
         let event = &mut self.0[at];
         event.ms_max = event.ms_max.max(ms);
-        let place = event
+        let index = event
             .samples
             .partition_point(|(second, _)| *second < time_s);
-        match event.samples.get_mut(place) {
+        match event.samples.get_mut(index) {
             Some((second, longest)) if *second == time_s => *longest = ms.max(*longest),
-            _ => event.samples.insert(place, (time_s, ms)),
+            _ => event.samples.insert(index, (time_s, ms)),
         }
         if event.samples.len() > LATENCY_SAMPLES_MAX {
             event.samples.pop_front();
@@ -54,10 +54,10 @@ impl LatencyEvents {
     pub fn merge(&mut self, other: &LatencyEvents) {
         for event in &other.0 {
             for (time_s, ms) in &event.samples {
-                self.note(event.name, *time_s, *ms);
+                self.record(event.name, *time_s, *ms);
             }
-            if let Some(own) = self.0.iter_mut().find(|own| own.name == event.name) {
-                own.ms_max = own.ms_max.max(event.ms_max);
+            if let Some(local) = self.0.iter_mut().find(|local| local.name == event.name) {
+                local.ms_max = local.ms_max.max(event.ms_max);
             }
         }
     }
@@ -66,10 +66,10 @@ impl LatencyEvents {
         self.0.iter()
     }
 
-    /// Forgets the events that `is_meant` selects. Answers their names.
-    pub fn forget(&mut self, is_meant: impl Fn(&str) -> bool) -> Vec<&'static str> {
-        let forgotten = self.0.extract_if(.., |event| is_meant(event.name));
-        forgotten.map(|event| event.name).collect()
+    /// Forgets the events that `is_selected` selects. Answers their names.
+    pub fn remove_if(&mut self, is_selected: impl Fn(&str) -> bool) -> Vec<&'static str> {
+        let removed = self.0.extract_if(.., |event| is_selected(event.name));
+        removed.map(|event| event.name).collect()
     }
 }
 
@@ -78,25 +78,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_its_longest_and_seconds_are_bounded() {
+    fn each_second_keeps_its_maximum_and_history_is_bounded() {
         let mut events = LatencyEvents::default();
         for (second, ms) in [(5, 10), (5, 30), (5, 20), (7, 15)] {
-            events.note(COMMAND, second, ms);
+            events.record(COMMAND, second, ms);
         }
         let mut others = LatencyEvents::default();
-        others.note(COMMAND, 6, 99);
-        others.note(COMMAND, 7, 11);
-        others.note(LOG_WRITE, 7, 1);
+        others.record(COMMAND, 6, 99);
+        others.record(COMMAND, 7, 11);
+        others.record(LOG_WRITE, 7, 1);
         events.merge(&others);
         let command = events.iter().next().unwrap();
         assert_eq!(command.samples, [(5, 30), (6, 99), (7, 15)]);
         assert_eq!(command.ms_max, 99);
-        assert_eq!(events.forget(|name| name == COMMAND), [COMMAND]);
+        assert_eq!(events.remove_if(|name| name == COMMAND), [COMMAND]);
         for second in 0..1000 {
-            events.note(LOG_WRITE, second, 2);
+            events.record(LOG_WRITE, second, 2);
         }
-        let kept = events.iter().next().unwrap();
-        assert_eq!(kept.samples.len(), LATENCY_SAMPLES_MAX);
-        assert_eq!(kept.samples.back(), Some(&(999, 2)));
+        let retained = events.iter().next().unwrap();
+        assert_eq!(retained.samples.len(), LATENCY_SAMPLES_MAX);
+        assert_eq!(retained.samples.back(), Some(&(999, 2)));
     }
 }

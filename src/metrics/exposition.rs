@@ -17,7 +17,7 @@ const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
 
 /// A value without labels: its name behind `redis_`, its kind, what it is, and where it comes from.
-type Plain = (
+type ScalarMetric = (
     &'static str,
     &'static str,
     &'static str,
@@ -25,7 +25,7 @@ type Plain = (
 );
 
 #[rustfmt::skip]
-const PLAIN: &[Plain] = &[
+const REDIS: &[ScalarMetric] = &[
     ("up", GAUGE, "Whether the node is up.", |_| 1.0),
     ("uptime_in_seconds", GAUGE, "Uptime in seconds.", uptime_s),
     ("start_time_seconds", GAUGE, "Start time as a Unix timestamp.", |one| (one.server.started_ms / 1000) as f64),
@@ -53,8 +53,8 @@ const PLAIN: &[Plain] = &[
     ("acl_access_denied_auth_total", COUNTER, "Authentication failures.", |one| one.counters.refused_logins as f64),
     ("cpu_sys_seconds_total", COUNTER, "System CPU time in seconds.", |one| one.cpu.system),
     ("cpu_user_seconds_total", COUNTER, "User CPU time in seconds.", |one| one.cpu.user),
-    ("pubsub_channels", GAUGE, "Channels with subscribers.", |one| one.stats.listened[0] as f64),
-    ("pubsub_patterns", GAUGE, "Patterns with subscribers.", |one| one.stats.listened[1] as f64),
+    ("pubsub_channels", GAUGE, "Channels with subscribers.", |one| one.stats.subscribed[0] as f64),
+    ("pubsub_patterns", GAUGE, "Patterns with subscribers.", |one| one.stats.subscribed[1] as f64),
     ("pubsub_dropped_messages_total", COUNTER, "Dropped pub/sub messages.", |one| one.counters.messages_dropped as f64),
     ("pubsub_gap_disconnections_total", COUNTER, "Subscribers disconnected because they missed a message.", |one| one.counters.subscribers_disconnected as f64),
     ("rdb_last_save_timestamp_seconds", GAUGE, "Unix time of the last checkpoint.", |one| (one.persistence.checkpoint_last_ms / 1000) as f64),
@@ -71,7 +71,7 @@ const PLAIN: &[Plain] = &[
 
 /// The same behind `quorate_raft_`, as etcd's behind `etcd_server_`.
 #[rustfmt::skip]
-const RAFT: &[Plain] = &[
+const RAFT: &[ScalarMetric] = &[
     ("has_leader", GAUGE, "Whether a leader is known and reachable.", |one| flag(!text(&one.raft, "raft_leader_address").is_empty())),
     ("has_quorum", GAUGE, "Whether this node knows a leader that can commit writes.", |one| flag(one.has_quorum)),
     ("is_leader", GAUGE, "Whether this node is the leader.", |one| flag(text(&one.raft, "raft_role") == "leader")),
@@ -119,11 +119,11 @@ fn pairs(line: &str) -> Fields {
 
 /// The `cluster_groupN` lines.
 fn group_lines(cluster: &Fields) -> impl Iterator<Item = Fields> {
-    let is_one = |name: &str| {
+    let is_group = |name: &str| {
         let number = name.strip_prefix("cluster_group");
         number.is_some_and(|number| number.parse::<u16>().is_ok())
     };
-    let lines = cluster.iter().filter(move |(name, _)| is_one(name));
+    let lines = cluster.iter().filter(move |(name, _)| is_group(name));
     lines.map(|(_, line)| pairs(line))
 }
 
@@ -150,7 +150,7 @@ fn slots_served(snapshot: &Snapshot) -> f64 {
 /// Everything that is known of a node, in Prometheus' text format.
 pub fn exposition(snapshot: &Snapshot) -> String {
     let mut page = Page(String::new());
-    for (prefix, values) in [("redis_", PLAIN), ("quorate_raft_", RAFT)] {
+    for (prefix, values) in [("redis_", REDIS), ("quorate_raft_", RAFT)] {
         for (name, kind, help, value) in values {
             let name = format!("{prefix}{name}");
             page.family(&name, kind, help);
@@ -195,14 +195,14 @@ fn instance(page: &mut Page, snapshot: &Snapshot) {
             ("master_host", text(replication, "master_host")),
             ("master_port", text(replication, "master_port")),
         ];
-        let (silence, link) = ("redis_master_last_io_seconds_ago", "redis_master_link_up");
+        let (last_io, link) = ("redis_master_last_io_seconds_ago", "redis_master_link_up");
         page.family(
-            silence,
+            last_io,
             GAUGE,
             "Seconds since the last contact with the leader, or with the leader's source.",
         );
         page.value(
-            silence,
+            last_io,
             &leader,
             number(replication, "master_last_io_seconds_ago"),
         );
@@ -240,13 +240,13 @@ fn source(page: &mut Page, replication: &Fields) {
         page.family(&name, GAUGE, help);
         page.value(&name, &[], value);
     };
-    let is_followed = !["", "left"].contains(&text(replication, "quorate_source_phase"));
+    let has_source = !["", "left"].contains(&text(replication, "quorate_source_phase"));
     gauge(
         "configured",
         "Whether the cluster replicates from a source (REPLICAOF).",
-        flag(is_followed),
+        flag(has_source),
     );
-    if is_followed {
+    if has_source {
         let help = "Writes of the source that were dropped since its last full sync; -1: unknown.";
         gauge(
             "dropped_writes",
@@ -386,9 +386,9 @@ fn backups(page: &mut Page, snapshot: &Snapshot) {
     let gauges = [
         ("last_timestamp_seconds", "Unix time of the newest backup in backup-dir; 0: none.", backup.last_ms / 1000),
         ("last_age_seconds", "Age of the newest backup in seconds.", age_ms / 1000),
-        ("interval_seconds", "The backup-every setting.", backup.every_s),
+        ("interval_seconds", "The backup-every setting.", backup.interval_s),
         ("last_size_bytes", "Size of the newest backup in bytes.", backup.last_bytes),
-        ("last_status", "0 while this node fails to write or list backups, else 1.", backup.trouble.is_none().into()),
+        ("last_status", "0 while this node fails to write or list backups, else 1.", backup.error.is_none().into()),
         ("future_files", "Backups in backup-dir that are dated in the future.", backup.future_files),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
     ];
@@ -464,19 +464,19 @@ fn durations(page: &mut Page, snapshot: &Snapshot) {
         "histogram",
         "Time until log entries reach the requested durability (fsync latency).",
     );
-    page.histogram(sync, &[], snapshot.stages.of(super::Stage::Sync));
+    page.histogram(sync, &[], snapshot.stages.histogram(super::Stage::Sync));
     page.family(stages, "histogram", "Latency of each stage of a write.");
     for (stage, histogram) in snapshot.stages.iter() {
         page.histogram(stages, &[("stage", stage.name())], histogram);
     }
-    let trips = "quorate_raft_peer_round_trip_time_seconds";
+    let round_trips = "quorate_raft_peer_round_trip_time_seconds";
     page.family(
-        trips,
+        round_trips,
         "histogram",
         "Round-trip time of heartbeats to a peer.",
     );
-    for (node, histogram) in &snapshot.trips {
-        page.histogram(trips, &[("to", &node.to_string())], histogram);
+    for (node, histogram) in &snapshot.round_trips {
+        page.histogram(round_trips, &[("to", &node.to_string())], histogram);
     }
     let commands = "quorate_command_duration_seconds";
     page.family(commands, "histogram", "Command latency.");
@@ -504,8 +504,8 @@ impl Page {
                 .replace('\\', "\\\\")
                 .replace('"', "\\\"")
                 .replace('\n', "\\n");
-            let begin = if at == 0 { '{' } else { ',' };
-            let _ = write!(self.0, "{begin}{label}=\"{text}\"");
+            let separator = if at == 0 { '{' } else { ',' };
+            let _ = write!(self.0, "{separator}{label}=\"{text}\"");
         }
         let end = if labels.is_empty() { "" } else { "}" };
         let _ = writeln!(self.0, "{end} {value}");
@@ -539,7 +539,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn histograms_have_the_same_buckets_whatever_they_hold() {
+    fn histograms_have_fixed_buckets_and_escaped_labels() {
         let mut histogram = Histogram::default();
         for ns in [500, 3_000, 3_000_000_000] {
             histogram.record(ns);
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn every_family_stands_once_and_has_its_help() {
+    fn metric_families_are_unique() {
         let text = exposition(&Snapshot::default());
         let names: Vec<&str> = text
             .lines()

@@ -75,10 +75,10 @@ impl Histogram {
         self.sum_ns.checked_div(self.count()).unwrap_or(0)
     }
 
-    /// Nanoseconds that `share` of the durations (0.0 to 1.0) do not exceed, at most 1 % above the
+    /// Nanoseconds that `quantile` of the durations (0.0 to 1.0) do not exceed, at most 1 % above the
     /// true value; 0 when nothing was counted. O(places).
-    pub fn quantile_ns(&self, share: f64) -> u64 {
-        self.counts.value_at_quantile(share).min(self.max_ns)
+    pub fn quantile_ns(&self, quantile: f64) -> u64 {
+        self.counts.value_at_quantile(quantile).min(self.max_ns)
     }
 
     /// How many durations lie below 1024, 2048, 4096 .. nanoseconds: the bound and the count up to
@@ -86,9 +86,9 @@ impl Histogram {
     pub fn cumulative(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
-        for place in self.counts.iter_recorded() {
-            seen += place.count_since_last_iteration();
-            let bound = (place.value_iterated_to() + 1)
+        for bucket in self.counts.iter_recorded() {
+            seen += bucket.count_since_last_iteration();
+            let bound = (bucket.value_iterated_to() + 1)
                 .next_power_of_two()
                 .max(1024);
             match steps.last_mut() {
@@ -122,10 +122,13 @@ mod tests {
         for ns in 1..=100_000u64 {
             histogram.record(ns);
         }
-        for share in [0.001, 0.5, 0.9, 0.99, 0.999, 1.0] {
-            let exact = 100_000.0 * share;
-            let found = histogram.quantile_ns(share) as f64;
-            assert!(found >= exact && found <= exact * 1.01, "{share}: {found}");
+        for quantile in [0.001, 0.5, 0.9, 0.99, 0.999, 1.0] {
+            let exact = 100_000.0 * quantile;
+            let found = histogram.quantile_ns(quantile) as f64;
+            assert!(
+                found >= exact && found <= exact * 1.01,
+                "{quantile}: {found}"
+            );
         }
         assert_eq!(histogram.quantile_ns(0.0), 1);
         assert_eq!((histogram.count(), histogram.max_ns()), (100_000, 100_000));
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_is_as_recording_in_one() {
+    fn merge_equals_recording_into_one_histogram() {
         let (mut one, mut a, mut b) = Default::default();
         for ns in [3, 77, 1_000, 50_000, 1 << 40] {
             Histogram::record(&mut one, ns);

@@ -53,9 +53,9 @@ pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
     let all = everything || named("all");
     let mut lines = Lines(String::new());
     for &(name, heading, in_default, write) in SECTIONS {
-        let asked =
+        let is_selected =
             named(name) || (default && in_default) || (all && (everything || name != "modules"));
-        if asked {
+        if is_selected {
             if !lines.0.is_empty() {
                 lines.0.push_str("\r\n");
             }
@@ -97,7 +97,7 @@ impl Lines {
     }
 
     /// Fields of Redis that count what there is none of here.
-    pub fn none(&mut self, names: &[&str]) -> &mut Self {
+    pub fn add_zeros(&mut self, names: &[&str]) -> &mut Self {
         names.iter().fold(self, |lines, name| lines.add(name, 0))
     }
 

@@ -41,7 +41,7 @@ fn headings(sections: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn sections_are_redis() {
+fn info_selects_sections_by_name() {
     let default = [
         "Server",
         "Clients",
@@ -109,7 +109,7 @@ fn every_line_is_a_heading_a_field_or_empty() {
 }
 
 #[test]
-fn values() {
+fn info_formats_the_snapshot_values() {
     let text = info(&["everything"], &snapshot());
     for line in [
         "tcp_port:7000",
@@ -133,7 +133,7 @@ fn values() {
 }
 
 #[test]
-fn bytes_for_people() {
+fn human_sizes_use_binary_units() {
     for (bytes, text) in [
         (0, "0B"),
         (1023, "1023B"),

@@ -9,6 +9,7 @@
 //! Not done here: reading clocks, `/proc` or the Raft state (`node/` fills the [`Snapshot`]);
 //! `LATENCY`'s replies (`command/latency`).
 
+mod acl_log;
 mod commands;
 mod counters;
 mod doctor;
@@ -16,15 +17,15 @@ mod events;
 mod exposition;
 mod histogram;
 mod info;
+mod iteration;
 mod rate;
-mod refusals;
 mod sections;
 mod slowlog;
 mod snapshot;
 mod stages;
 mod timing;
-mod turn;
 
+pub use acl_log::{AclLog, AclLogEntry};
 pub use commands::{CommandMetrics, CommandStats};
 pub use counters::{CoreMetrics, Counters, ErrorCounts};
 pub use doctor::doctor;
@@ -32,8 +33,8 @@ pub use events::{COMMAND, FAST_COMMAND, LOG_WRITE, LatencyEvent, LatencyEvents};
 pub use exposition::exposition;
 pub use histogram::Histogram;
 pub use info::{info, shows_commands};
+pub use iteration::IterationBudget;
 pub use rate::Rate;
-pub use refusals::{Refusal, Refusals};
 pub use slowlog::{SlowEntry, SlowLog};
 pub use snapshot::{
     BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, PersistenceInfo,
@@ -41,4 +42,3 @@ pub use snapshot::{
 };
 pub use stages::{Stage, Stages};
 pub use timing::{Timing, short_bytes_max};
-pub use turn::Turn;

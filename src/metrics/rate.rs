@@ -8,27 +8,27 @@ const SAMPLES: usize = 16;
 pub struct Rate {
     /// Time and total of each sample, in a ring.
     samples: [(u64, u64); SAMPLES],
-    taken: usize,
+    count: usize,
 }
 
 impl Rate {
     /// Takes a sample: the total so far. A time not later than the last sample's is left out.
     pub fn sample(&mut self, now_ms: u64, total: u64) {
-        if self.taken > 0 && now_ms <= self.at(self.taken - 1).0 {
+        if self.count > 0 && now_ms <= self.at(self.count - 1).0 {
             return;
         }
-        self.samples[self.taken % SAMPLES] = (now_ms, total);
-        self.taken += 1;
+        self.samples[self.count % SAMPLES] = (now_ms, total);
+        self.count += 1;
     }
 
     /// The increase per second between the oldest sample kept and the newest; 0 before the second
     /// one. A total that went back (`CONFIG RESETSTAT`) counts as no increase.
     pub fn per_second(&self) -> f64 {
-        if self.taken < 2 {
+        if self.count < 2 {
             return 0.0;
         }
-        let (from_ms, from) = self.at(self.taken.saturating_sub(SAMPLES));
-        let (to_ms, to) = self.at(self.taken - 1);
+        let (from_ms, from) = self.at(self.count.saturating_sub(SAMPLES));
+        let (to_ms, to) = self.at(self.count - 1);
         to.saturating_sub(from) as f64 * 1000.0 / (to_ms - from_ms).max(1) as f64
     }
 
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates() {
+    fn rate_uses_recent_samples_and_ignores_resets() {
         let mut rate = Rate::default();
         rate.sample(1000, 50);
         assert_eq!(rate.per_second(), 0.0);

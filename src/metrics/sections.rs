@@ -57,13 +57,13 @@ pub(super) fn clients(snapshot: &Snapshot, lines: &mut Lines) {
         .add("client_recent_max_input_buffer", clients.input_bytes_max)
         .add("client_recent_max_output_buffer", clients.output_bytes_max)
         .add("blocked_clients", clients.blocked)
-        .add("pubsub_clients", clients.listening)
+        .add("pubsub_clients", clients.subscribed)
         .add("watching_clients", clients.watching)
         .add("total_watched_keys", clients.watched_keys)
         .add("tracking_clients", clients.tracking)
         .add("clients_in_timeout_table", clients.timeouts)
-        .add("total_blocking_keys", clients.keys_awaited)
-        .none(&["total_blocking_keys_on_nokey"]);
+        .add("total_blocking_keys", clients.blocking_keys)
+        .add_zeros(&["total_blocking_keys_on_nokey"]);
 }
 
 pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
@@ -94,8 +94,8 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
         .add_bytes("total_system_memory", memory.system_bytes)
         .add_bytes("maxmemory", memory.limit_bytes)
         .add("maxmemory_policy", memory.policy)
-        .add("maxmemory_smallest", memory.limit_counting.0)
-        .add("maxmemory_smallest_node", memory.limit_counting.1)
+        .add("maxmemory_smallest", memory.effective_limit.0)
+        .add("maxmemory_smallest_node", memory.effective_limit.1)
         .add("script_max_memory", memory.script_limit_bytes)
         .add(
             "mem_fragmentation_ratio",
@@ -120,7 +120,7 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
         .add("number_of_cached_scripts", memory.scripts)
         .add("number_of_functions", memory.functions)
         .add("number_of_libraries", memory.libraries)
-        .none(&[
+        .add_zeros(&[
             "mem_clients_slaves",
             "mem_overhead_db_hashtable_rehashing",
             "mem_not_counted_for_evict",
@@ -137,10 +137,10 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
     let now_ms = snapshot.server.now_us / 1000;
     let seconds = |ms: Option<u64>| ms.map_or(-1, |ms| (ms / 1000) as i64);
     let running = persistence
-        .checkpoint_began_ms
-        .map(|began_ms| now_ms.saturating_sub(began_ms));
+        .checkpoint_started_ms
+        .map(|started_ms| now_ms.saturating_sub(started_ms));
     let ok = |failed: bool| if failed { "err" } else { "ok" };
-    let took_s = seconds(persistence.checkpoint_last_took_ms);
+    let duration_s = seconds(persistence.checkpoint_last_duration_ms);
     let running_s = seconds(running);
     lines
         .flag("loading", persistence.loading)
@@ -151,21 +151,21 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
         )
         .flag(
             "rdb_bgsave_in_progress",
-            persistence.checkpoint_began_ms.is_some(),
+            persistence.checkpoint_started_ms.is_some(),
         )
         .add("rdb_last_save_time", persistence.checkpoint_last_ms / 1000)
         .add(
             "rdb_last_bgsave_status",
             ok(persistence.checkpoint_last_failed),
         )
-        .add("rdb_last_bgsave_time_sec", took_s)
+        .add("rdb_last_bgsave_time_sec", duration_s)
         .add("rdb_current_bgsave_time_sec", running_s)
         .add("rdb_saves", persistence.checkpoints)
         .flag("aof_enabled", true)
         .flag("aof_rewrite_in_progress", persistence.rewriting)
         .flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
         // A checkpoint is what Redis' rewritten log is, too.
-        .add("aof_last_rewrite_time_sec", took_s)
+        .add("aof_last_rewrite_time_sec", duration_s)
         .add("aof_current_rewrite_time_sec", running_s)
         .add(
             "aof_last_bgrewrite_status",
@@ -182,7 +182,7 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
             "log_failure",
             persistence.log_failure.as_deref().unwrap_or_default(),
         )
-        .none(&[
+        .add_zeros(&[
             "current_cow_size",
             "rdb_last_cow_size",
             "aof_last_cow_size",
@@ -195,10 +195,10 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
             .add("backup_last_time", backup.last_ms / 1000)
             .add("backup_last_bytes", backup.last_bytes)
             .add("backup_future_files", backup.future_files)
-            .add("backup_last_status", ok(backup.trouble.is_some()))
+            .add("backup_last_status", ok(backup.error.is_some()))
             .add(
                 "backup_trouble",
-                backup.trouble.as_deref().unwrap_or_default(),
+                backup.error.as_deref().unwrap_or_default(),
             );
     }
 }
@@ -227,11 +227,11 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         .add("rejected_connections", counters.connections_rejected)
         .add(
             "client_output_buffer_limit_disconnections",
-            counters.connections_overflowed,
+            counters.output_limit_disconnections,
         )
         .add(
             "client_query_buffer_limit_disconnections",
-            counters.connections_overfed,
+            counters.query_limit_disconnections,
         )
         .add("evicted_clients", counters.connections_evicted)
         .add("evicted_scripts", counters.scripts_evicted)
@@ -244,9 +244,9 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         .add("total_reads_processed", counters.socket_reads)
         .add("total_writes_processed", counters.socket_writes)
         .add("total_core_messages", counters.core_messages)
-        .add("pubsub_channels", rates.listened[0])
-        .add("pubsub_patterns", rates.listened[1])
-        .add("pubsubshard_channels", rates.listened[2])
+        .add("pubsub_channels", rates.subscribed[0])
+        .add("pubsub_patterns", rates.subscribed[1])
+        .add("pubsubshard_channels", rates.subscribed[2])
         .add("pubsub_dropped_messages", counters.messages_dropped)
         .add(
             "pubsub_gap_disconnections",
@@ -263,7 +263,7 @@ pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
         .add("commands_proposed", counters.commands_proposed)
         .add("core_messages_sent", counters.messages_sent)
         .add("core_commands_sent", counters.commands_sent)
-        .none(&[
+        .add_zeros(&[
             "sync_partial_ok",
             "sync_partial_err",
             "total_eviction_exceeded_time",
@@ -310,7 +310,7 @@ pub(super) fn cpu(snapshot: &Snapshot, lines: &mut Lines) {
     lines
         .add("used_cpu_sys", format!("{:.6}", snapshot.cpu.system))
         .add("used_cpu_user", format!("{:.6}", snapshot.cpu.user))
-        .none(&["used_cpu_sys_children", "used_cpu_user_children"]);
+        .add_zeros(&["used_cpu_sys_children", "used_cpu_user_children"]);
 }
 
 pub(super) fn commandstats(snapshot: &Snapshot, lines: &mut Lines) {

@@ -9,7 +9,7 @@ pub struct SlowEntry {
     /// Unix time in s.
     pub time_s: u64,
     pub us: u64,
-    /// Name first; see [`SlowEntry::cut`].
+    /// Name first; see [`SlowEntry::truncate_args`].
     pub arguments: Vec<Vec<u8>>,
     pub address: String,
     pub name: Vec<u8>,
@@ -18,28 +18,28 @@ pub struct SlowEntry {
 impl SlowEntry {
     /// What is kept of a command's `count` words, of which `word` gives each: as Redis, the first of many, and
     /// the begin of a long one. Copies no more than that.
-    pub fn cut<'w>(
+    pub fn truncate_args<'w>(
         count: usize,
         (arguments_max, bytes_max): (usize, usize),
         word: impl Fn(usize) -> &'w [u8],
     ) -> Vec<Vec<u8>> {
-        let kept = match count > arguments_max {
+        let retained = match count > arguments_max {
             true => arguments_max - 1,
             false => count,
         };
         let cut = |at| {
             let word = word(at);
-            let Some((begin, more)) = word.split_at_checked(bytes_max) else {
+            let Some((head, more)) = word.split_at_checked(bytes_max) else {
                 return word.to_vec();
             };
             match more.len() {
-                0 => begin.to_vec(),
-                more => [begin, format!("... ({more} more bytes)").as_bytes()].concat(),
+                0 => head.to_vec(),
+                more => [head, format!("... ({more} more bytes)").as_bytes()].concat(),
             }
         };
-        let more = count - kept;
-        let told = (more > 0).then(|| format!("... ({more} more arguments)").into_bytes());
-        (0..kept).map(cut).chain(told).collect()
+        let more = count - retained;
+        let marker = (more > 0).then(|| format!("... ({more} more arguments)").into_bytes());
+        (0..retained).map(cut).chain(marker).collect()
     }
 }
 
@@ -71,10 +71,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_bounded_and_cut() {
+    fn the_slow_log_is_bounded_and_truncates_arguments() {
         let mut log = SlowLog::default();
         for us in 0..5 {
-            let arguments = SlowEntry::cut(40, (32, 128), |_| &[b'x'; 200]);
+            let arguments = SlowEntry::truncate_args(40, (32, 128), |_| &[b'x'; 200]);
             let entry = SlowEntry {
                 id: us,
                 time_s: 1,
@@ -85,8 +85,8 @@ mod tests {
             };
             log.push(entry, 3);
         }
-        let kept: Vec<(u64, u64)> = log.entries().map(|entry| (entry.id, entry.us)).collect();
-        assert_eq!(kept, [(4, 4), (3, 3), (2, 2)]);
+        let retained: Vec<(u64, u64)> = log.entries().map(|entry| (entry.id, entry.us)).collect();
+        assert_eq!(retained, [(4, 4), (3, 3), (2, 2)]);
         let arguments = &log.entries().next().unwrap().arguments;
         assert_eq!(arguments.len(), 32);
         assert!(arguments[0].ends_with(b"... (72 more bytes)"));

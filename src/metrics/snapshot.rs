@@ -32,7 +32,7 @@ pub struct Snapshot {
     pub commands: Vec<(&'static str, CommandStats)>,
     pub stages: Stages,
     /// How long heartbeats to other nodes took, there and back, by the nodes' ids.
-    pub trips: Vec<(u64, Histogram)>,
+    pub round_trips: Vec<(u64, Histogram)>,
     /// Whether writes can be acknowledged.
     pub has_quorum: bool,
     pub events: LatencyEvents,
@@ -88,13 +88,13 @@ pub struct ClientsInfo {
     pub clients_max: usize,
     pub blocked: usize,
     /// Keys that clients wait for, and clients that wait with a timeout.
-    pub keys_awaited: usize,
+    pub blocking_keys: usize,
     pub timeouts: usize,
     /// Clients that `WATCH`, and the distinct keys that they watch.
     pub watching: usize,
     pub watched_keys: usize,
     /// Those that listen to channels.
-    pub listening: usize,
+    pub subscribed: usize,
     /// Those that are told which keys change.
     pub tracking: usize,
     /// Largest input and output buffer of the clients that are there, in bytes.
@@ -121,7 +121,7 @@ pub struct MemoryInfo {
     /// `maxmemory` of this node; 0: it has none.
     pub limit_bytes: u64,
     /// The smallest of all voters', and whose it is.
-    pub limit_counting: (u64, u64),
+    pub effective_limit: (u64, u64),
     pub policy: &'static str,
     /// The limit of a script's memory that is in force.
     pub script_limit_bytes: usize,
@@ -141,14 +141,14 @@ pub struct PersistenceInfo {
     /// Log entries since the last checkpoint's.
     pub entries_since_checkpoint: u64,
     /// Since when a checkpoint is being written.
-    pub checkpoint_began_ms: Option<u64>,
+    pub checkpoint_started_ms: Option<u64>,
     /// It was asked for by `BGREWRITEAOF`.
     pub rewriting: bool,
     /// Another one follows it.
     pub checkpoint_scheduled: bool,
     /// When the last one was complete; 0: none yet.
     pub checkpoint_last_ms: u64,
-    pub checkpoint_last_took_ms: Option<u64>,
+    pub checkpoint_last_duration_ms: Option<u64>,
     pub checkpoint_last_failed: bool,
     /// Complete ones since the start.
     pub checkpoints: u64,
@@ -177,9 +177,9 @@ pub struct BackupInfo {
     /// Backups in `backup-dir` that are dated in the future.
     pub future_files: u64,
     /// `backup-every`.
-    pub every_s: u64,
+    pub interval_s: u64,
     /// What is in the way of the next one, or of removing older ones.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 /// Rates over the last second or two.
@@ -189,7 +189,7 @@ pub struct StatsInfo {
     pub input_bytes_per_second: f64,
     pub output_bytes_per_second: f64,
     /// Channels, patterns and shard channels that are listened to.
-    pub listened: [usize; 3],
+    pub subscribed: [usize; 3],
     /// Keys that clients which track have read, how many have read them, and prefixes that are followed.
     pub tracked: [usize; 3],
 }

@@ -61,7 +61,7 @@ impl Stages {
         self.record(stage, since.elapsed().as_nanos() as u64);
     }
 
-    pub fn of(&self, stage: Stage) -> &Histogram {
+    pub fn histogram(&self, stage: Stage) -> &Histogram {
         &self.stages[stage as usize]
     }
 

@@ -7,14 +7,14 @@ const SAMPLE: u32 = 16;
 
 /// What a command takes at most, in a microsecond: some, and so many bytes of its request. 100,000
 /// members of 10 bytes that `ZADD` adds take 50 to 100 ms.
-const US_MAX: u64 = 100;
+const BASE_US: u64 = 100;
 const BYTES_PER_US: u64 = 10;
 
 /// Bytes of a request up to which a command that does little for each of them ends within `slow_us`
 /// for certain.
 #[inline]
 pub fn short_bytes_max(slow_us: u64) -> usize {
-    slow_us.saturating_sub(US_MAX).saturating_mul(BYTES_PER_US) as usize
+    slow_us.saturating_sub(BASE_US).saturating_mul(BYTES_PER_US) as usize
 }
 
 /// Whether, and for how many others, a command is timed.
@@ -34,13 +34,13 @@ impl Timing {
     /// Of a command that is timed in any case.
     #[inline]
     pub fn now() -> Timing {
-        Timing::begin(false, &mut 0)
+        Timing::start(false, &mut 0)
     }
 
     /// The timing of the next command; `number` counts the short ones. Every command that may take
     /// longer is timed.
     #[inline]
-    pub fn begin(short: bool, number: &mut u32) -> Timing {
+    pub fn start(short: bool, number: &mut u32) -> Timing {
         if short {
             *number = number.wrapping_add(1);
             if !number.is_multiple_of(SAMPLE) {

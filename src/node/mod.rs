@@ -33,7 +33,7 @@ mod raft_core;
 mod raft_status;
 mod request;
 
-pub(crate) use cluster::membership::{Beginning, own_address};
+pub(crate) use cluster::membership::{BootstrapMode, advertised_address};
 pub use cluster::view::{Change, ClusterCounters, ClusterView, DigestView, Indexes, MemberView};
 pub use core::engine::Engine;
 pub use core::event::Event;

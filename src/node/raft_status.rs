@@ -8,7 +8,7 @@ use crate::error::Unavailable;
 
 /// Accepts proposals for the group.
 pub trait Proposer {
-    fn standing(&self) -> RaftStatus;
+    fn raft_status(&self) -> RaftStatus;
 
     /// Index of the last entry that the group has appended to its log.
     fn last_index(&self) -> u64;
@@ -24,16 +24,16 @@ pub trait Proposer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RaftStatus {
     pub term: u64,
-    pub authority: Authority,
+    pub role: RaftRole,
 }
 
 /// The part of the status that every core sees.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
-    pub standing: RaftStatus,
+    pub raft: RaftStatus,
     /// What this node has is no older than this, on the steady clock; 0 where it does not know.
-    pub fresh_ms: u64,
-    pub troubles: Degradation,
+    pub fresh_as_of_ms: u64,
+    pub degraded: Degradation,
     /// Where clients reach the leader, on a follower.
     pub leader: Option<Arc<str>>,
 }
@@ -56,16 +56,16 @@ pub struct Degradation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Authority {
+pub enum RaftRole {
     /// The only member, with all that was ever acknowledged applied.
-    Alone,
+    Standalone,
     Leader {
         /// A quorum has answered lately.
         has_quorum: bool,
     },
     /// Another node leads, if this one knows it.
     #[default]
-    Lost,
+    Leaderless,
     Follower {
         leader: u64,
     },
@@ -75,54 +75,54 @@ pub enum Authority {
 
 /// What is new in a [`NodeStatus`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum News {
-    Nothing,
+pub enum StatusChange {
+    Unchanged,
     /// That its state is fresher, and nothing else.
-    Fresher,
-    Status,
+    FreshnessOnly,
+    Changed,
 }
 
 impl NodeStatus {
     /// Whether there may be other nodes.
     pub fn has_peers(&self) -> bool {
-        self.standing.authority != Authority::Alone
+        self.raft.role != RaftRole::Standalone
     }
 
     /// Takes over how the node stands now. Where it follows, `address_of` says where clients reach
     /// a node: it is asked until it knows, since who leads may be known before its membership is.
-    pub fn follow(
+    pub fn update(
         &mut self,
-        standing: RaftStatus,
+        raft_status: RaftStatus,
         fresh_ms: u64,
-        troubles: Degradation,
+        degradation: Degradation,
         address_of: impl FnOnce(u64) -> Option<Arc<str>>,
-    ) -> News {
-        if standing != self.standing {
+    ) -> StatusChange {
+        if raft_status != self.raft {
             self.leader = None;
         }
-        let found = match standing.authority {
-            Authority::Follower { leader } if self.leader.is_none() => address_of(leader),
+        let found = match raft_status.role {
+            RaftRole::Follower { leader } if self.leader.is_none() => address_of(leader),
             _ => None,
         };
-        let is_as_before = (standing, troubles) == (self.standing, self.troubles);
-        let news = match is_as_before && found.is_none() {
-            true if fresh_ms == self.fresh_ms => News::Nothing,
-            true => News::Fresher,
-            false => News::Status,
+        let is_unchanged = (raft_status, degradation) == (self.raft, self.degraded);
+        let change = match is_unchanged && found.is_none() {
+            true if fresh_ms == self.fresh_as_of_ms => StatusChange::Unchanged,
+            true => StatusChange::FreshnessOnly,
+            false => StatusChange::Changed,
         };
-        self.standing = standing;
-        self.fresh_ms = fresh_ms;
-        self.troubles = troubles;
+        self.raft = raft_status;
+        self.fresh_as_of_ms = fresh_ms;
+        self.degraded = degradation;
         self.leader = found.or(self.leader.take());
-        news
+        change
     }
 }
 
 impl RaftStatus {
     pub fn leads(&self) -> bool {
         matches!(
-            self.authority,
-            Authority::Alone | Authority::Leader { has_quorum: true }
+            self.role,
+            RaftRole::Standalone | RaftRole::Leader { has_quorum: true }
         )
     }
 }
@@ -134,47 +134,53 @@ mod tests {
     /// Who leads a term may be known before where it is reached: the cores are told as soon as that
     /// is, and no core keeps where the leader of an older term was.
     #[test]
-    fn the_leaders_address_is_told_once_it_is_known() {
-        let mut stand = NodeStatus::default();
-        let calm = Degradation::default();
+    fn leader_address_is_reported_once_known() {
+        let mut status = NodeStatus::default();
+        let healthy = Degradation::default();
         let missing = Degradation {
             voters_missing: true,
-            ..calm
+            ..healthy
         };
         let in_term = |term, leader| RaftStatus {
             term,
-            authority: Authority::Follower { leader },
+            role: RaftRole::Follower { leader },
         };
         let unknown = |_| None;
         let known = |node: u64| Some(Arc::from(format!("node-{node}:6379")));
-        let asked_in_vain = |_| panic!("it is known already");
+        let never_called = |_| panic!("it is known already");
         let first = in_term(1, 7);
-        let mut news = |fresh_ms, address_of| stand.follow(first, fresh_ms, calm, address_of);
+        let mut change = |fresh_ms, address_of| status.update(first, fresh_ms, healthy, address_of);
         type AddressOf = fn(u64) -> Option<Arc<str>>;
         for (fresh_ms, address_of, expected) in [
-            (10, unknown as AddressOf, News::Status),
-            (10, unknown, News::Nothing),
-            (20, unknown, News::Fresher),
-            (20, known, News::Status),
-            (20, asked_in_vain, News::Nothing),
+            (10, unknown as AddressOf, StatusChange::Changed),
+            (10, unknown, StatusChange::Unchanged),
+            (20, unknown, StatusChange::FreshnessOnly),
+            (20, known, StatusChange::Changed),
+            (20, never_called, StatusChange::Unchanged),
         ] {
-            assert_eq!(news(fresh_ms, address_of), expected);
+            assert_eq!(change(fresh_ms, address_of), expected);
         }
-        assert_eq!(stand.leader.as_deref(), Some("node-7:6379"));
+        assert_eq!(status.leader.as_deref(), Some("node-7:6379"));
         assert_eq!(
-            stand.follow(first, 20, missing, asked_in_vain),
-            News::Status
+            status.update(first, 20, missing, never_called),
+            StatusChange::Changed
         );
-        assert_eq!(stand.leader.as_deref(), Some("node-7:6379"));
+        assert_eq!(status.leader.as_deref(), Some("node-7:6379"));
         let second = in_term(2, 8);
-        assert_eq!(stand.follow(second, 20, missing, unknown), News::Status);
-        assert_eq!(stand.leader, None);
+        assert_eq!(
+            status.update(second, 20, missing, unknown),
+            StatusChange::Changed
+        );
+        assert_eq!(status.leader, None);
         let lost = RaftStatus {
             term: 3,
-            authority: Authority::Lost,
+            role: RaftRole::Leaderless,
         };
-        stand.follow(second, 20, missing, known);
-        assert_eq!(stand.follow(lost, 20, missing, asked_in_vain), News::Status);
-        assert_eq!(stand.leader, None);
+        status.update(second, 20, missing, known);
+        assert_eq!(
+            status.update(lost, 20, missing, never_called),
+            StatusChange::Changed
+        );
+        assert_eq!(status.leader, None);
     }
 }

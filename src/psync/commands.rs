@@ -6,7 +6,7 @@ use crate::rdb::Receiver;
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::session::{EVENTUAL_DATABASES_QUERY, Replication, Session};
 
-use super::stream::{Asked, Replica, ReplicaView};
+use super::stream::{Replica, ReplicaView, StreamRequest};
 
 /// The `REPLCONF` option that asks which slots a snapshot holds. A release without partitioning answers `OK`.
 pub const SLOTS_QUERY: &str = "quorate-slots";
@@ -22,15 +22,15 @@ const NEEDS_MARK: Error = Error::fixed(
 #[derive(Debug, Clone)]
 pub struct SyncRequest {
     pub(super) mark: Vec<u8>,
-    pub(super) wanted: Wanted,
+    pub(super) kind: SyncKind,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Wanted {
+pub(super) enum SyncKind {
     /// One snapshot, as for `redis-cli --rdb` and `quorate export`.
     Snapshot(Receiver),
     /// The command stream, after a snapshot unless a partial resync is possible.
-    Stream(Asked),
+    Stream(StreamRequest),
 }
 
 impl SyncRequest {
@@ -44,33 +44,34 @@ impl SyncRequest {
         session: &Session,
         connection: (usize, u64),
     ) -> Result<SyncRequest, Error> {
-        let mut onward = None;
+        let mut resume_from = None;
         if is_psync {
             let offset = parse_int(args.get(2)).filter(|_| args.len() == 3);
             let offset = u64::try_from(offset.ok_or(Error::NOT_INTEGER)?).ok();
-            onward = offset.map(|offset| (String::from_utf8_lossy(args.get(1)).into(), offset));
+            resume_from =
+                offset.map(|offset| (String::from_utf8_lossy(args.get(1)).into(), offset));
         }
-        let said = session.replication;
-        if !said.takes_mark {
+        let options = session.replication;
+        if !options.supports_eof_mark {
             return Err(NEEDS_MARK);
         }
         let host = session
             .address
             .rsplit_once(':')
             .map_or("", |(host, _)| host);
-        let wanted = match is_psync || said.port.is_some() {
-            false => Wanted::Snapshot(announced(said).unwrap_or(Receiver::Lossless)),
-            true => Wanted::Stream(Asked {
+        let kind = match is_psync || options.port.is_some() {
+            false => SyncKind::Snapshot(announced(options).unwrap_or(Receiver::Lossless)),
+            true => SyncKind::Stream(StreamRequest {
                 knows_offsets: is_psync,
-                onward,
+                resume_from,
                 address: host.trim_matches(['[', ']']).into(),
-                port: said.port.unwrap_or(0),
-                receiver: announced(said).unwrap_or(Receiver::UnknownRedis),
+                port: options.port.unwrap_or(0),
+                receiver: announced(options).unwrap_or(Receiver::UnknownRedis),
                 connection,
             }),
         };
         let mark = new_mark();
-        Ok(SyncRequest { mark, wanted })
+        Ok(SyncRequest { mark, kind })
     }
 }
 
@@ -84,7 +85,7 @@ pub fn replconf(
     if args.len().is_multiple_of(2) {
         return Some(Err(Error::SYNTAX));
     }
-    let mut asked = session.replication;
+    let mut options = session.replication;
     for at in (1..args.len()).step_by(2) {
         if args.is(at, "ack") {
             if let Some(replica) = replica {
@@ -97,16 +98,16 @@ pub fn replconf(
         } else if args.is(at, "listening-port") {
             let port = parse_int(args.get(at + 1)).and_then(|port| u16::try_from(port).ok());
             match port {
-                Some(_) => asked.port = port,
+                Some(_) => options.port = port,
                 None => return Some(Err(Error::NOT_INTEGER)),
             }
         } else if args.is(at, "capa") {
-            asked.takes_mark |= args.is(at + 1, "eof");
-            asked.is_redis_8 |= args.is(at + 1, "rdb-channel-repl");
-            asked.is_quorate |= args.is(at + 1, "quorate");
+            options.supports_eof_mark |= args.is(at + 1, "eof");
+            options.is_redis_8 |= args.is(at + 1, "rdb-channel-repl");
+            options.is_quorate |= args.is(at + 1, "quorate");
         } else if args.is(at, "version") {
             if let Some(Receiver::Valkey(version)) = Receiver::announced(args.get(at + 1)) {
-                asked.valkey_rdb_version = Some(version);
+                options.valkey_rdb_version = Some(version);
             }
         } else if args.is(at, SLOTS_QUERY) {
             let slots = catalog.slots().to_string();
@@ -118,17 +119,17 @@ pub fn replconf(
             return Some(Ok(Reply::bulk_owned(databases)));
         }
     }
-    session.replication = asked;
+    session.replication = options;
     Some(Ok(Reply::Ok))
 }
 
 /// The server that a connection has identified itself as. Redis announces no version, only capabilities.
-fn announced(said: Replication) -> Option<Receiver> {
-    if said.is_quorate {
+fn announced(options: Replication) -> Option<Receiver> {
+    if options.is_quorate {
         return Some(Receiver::Lossless);
     }
-    let valkey = said.valkey_rdb_version.map(Receiver::Valkey);
-    valkey.or(said.is_redis_8.then_some(Receiver::REDIS_8))
+    let valkey = options.valkey_rdb_version.map(Receiver::Valkey);
+    valkey.or(options.is_redis_8.then_some(Receiver::REDIS_8))
 }
 
 fn new_mark() -> Vec<u8> {
@@ -147,8 +148,8 @@ pub fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
         return;
     };
     let members = fields[at].1.parse().unwrap_or(0);
-    let own = fields.iter().find(|field| field.0 == "master_repl_offset");
-    let own = own.map_or(String::new(), |field| field.1.clone());
+    let local_offset = fields.iter().find(|field| field.0 == "master_repl_offset");
+    let local_offset = local_offset.map_or(String::new(), |field| field.1.clone());
     fields[at].1 = (members + replicas.len()).to_string();
     let lines = replicas.iter().enumerate().map(|(number, one)| {
         let mut line = format!(
@@ -156,16 +157,17 @@ pub fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
             one.address,
             one.port,
             one.state,
-            one.index.map_or(own.clone(), |index| index.to_string()),
-            one.silent_ms / 1000
+            one.index
+                .map_or(local_offset.clone(), |index| index.to_string()),
+            one.idle_ms / 1000
         );
         if one.omitted > 0 {
             line.push_str(&format!(",omitted={}", one.omitted));
         }
         (format!("slave{}", members + number), line)
     });
-    let behind = at + 1 + members;
-    fields.splice(behind..behind, lines.collect::<Vec<_>>());
+    let insert_at = at + 1 + members;
+    fields.splice(insert_at..insert_at, lines.collect::<Vec<_>>());
 }
 
 #[cfg(test)]
@@ -173,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_stand_behind_the_members() {
+    fn replicas_are_listed_after_the_members() {
         let field = |name: &str, value: &str| (name.to_string(), value.to_string());
         let mut fields = vec![
             field("role", "master"),
@@ -186,7 +188,7 @@ mod tests {
             port: 6380,
             state: "online",
             index: Some(8),
-            silent_ms: 1500,
+            idle_ms: 1500,
             omitted: 0,
         };
         let complete = ReplicaView {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use crate::backup_store::{Metadata, SLOTS_FIELD};
 use crate::catalog::{Catalog, Phase, version_of_setting};
-use crate::checkpoint::{Store, Walk};
+use crate::checkpoint::{CheckpointScan, Store};
 use crate::clock;
 use crate::command::users;
 use crate::compat::REDIS_VERSION;
 use crate::error::Fatal;
 use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{FileWriter, Form, Receiver};
+use crate::rdb::{FileWriter, RdbFormat, Receiver};
 use crate::slot::{SlotRange, slot_of};
 use crate::value::chunk::{ChunkReader, EntryImage, Record};
 use crate::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
@@ -51,7 +51,7 @@ pub struct Snapshot {
 /// The cluster is loading the snapshot of a source, or its groups do not have their slots yet.
 pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
     match catalog.source() {
-        Some(source) if source.reached.phase == Phase::Loading => {
+        Some(source) if source.position.phase == Phase::Loading => {
             Err("the data is incomplete: a full sync from the source is in progress".into())
         }
         _ if catalog.planned_groups() > 1 => Err(FORMING.into()),
@@ -69,14 +69,14 @@ impl Snapshot {
         }
     }
 
-    /// Starts a thread that writes the newest checkpoint to `feeder`. If that fails, the feed ends inside the file.
+    /// Starts a thread that writes the newest checkpoint to `pipe`. If that fails, the feed ends inside the file.
     ///
     /// # Errors
     /// There is no checkpoint, or no thread.
-    pub fn spawn(self, store: &Store, feeder: Arc<PipeWriter>) -> Result<(), String> {
-        let walk = store.walk().ok_or("there is no checkpoint to read")?;
+    pub fn spawn(self, store: &Store, pipe: Arc<PipeWriter>) -> Result<(), String> {
+        let walk = store.scan().ok_or("there is no checkpoint to read")?;
         let send = move || {
-            if let Err(why) = self.send(walk, &feeder) {
+            if let Err(why) = self.send(walk, &pipe) {
                 tracing::warn!("snapshot for {} failed: {why}", self.name());
             }
         };
@@ -93,7 +93,7 @@ impl Snapshot {
         }
     }
 
-    fn send(&self, walk: Walk, feeder: &PipeWriter) -> Result<(), Fatal> {
+    fn send(&self, walk: CheckpointScan, pipe: &PipeWriter) -> Result<(), Fatal> {
         let framing = |mark: &[u8]| [b"$EOF:", mark, b"\r\n"].concat();
         let (head, mark) = match &self.destination {
             Destination::Backup => (Vec::new(), Vec::new()),
@@ -103,7 +103,7 @@ impl Snapshot {
                 mark,
                 knows_offsets,
             } => {
-                let Some((id, offset)) = replica.begin_at(walk.index()) else {
+                let Some((id, offset)) = replica.start_at(walk.index()) else {
                     return Ok(());
                 };
                 let mut head = Vec::new();
@@ -114,43 +114,43 @@ impl Snapshot {
                 (head, mark.clone())
             }
         };
-        if !feeder.put(head) {
+        if !pipe.put(head) {
             return Ok(());
         }
-        let Some(omitted) = self.write(walk, feeder)? else {
+        let Some(omitted) = self.write(walk, pipe)? else {
             return Ok(());
         };
         if let Destination::Replica { replica, .. } = &self.destination {
             // Before the end of the feed: the connection stays for what follows.
-            replica.loads(omitted);
+            replica.snapshot_sent(omitted);
         }
-        feeder.put(mark);
+        pipe.put(mark);
         Ok(())
     }
 
     /// Returns the number of omissions, or `None` if the receiver has gone.
-    fn write(&self, walk: Walk, feeder: &PipeWriter) -> Result<Option<u64>, Fatal> {
+    fn write(&self, walk: CheckpointScan, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
         let slots = self.slots.to_string();
-        let about = [
+        let aux = [
             (SLOTS_FIELD, &slots[..]),
             ("redis-ver", REDIS_VERSION),
             ("redis-bits", "64"),
             ("ctime", &now_s),
             ("quorate-ver", env!("CARGO_PKG_VERSION")),
         ];
-        let is_whole = self.slots == SlotRange::ALL;
-        let about = &about[usize::from(is_whole)..];
-        let mut writer = FileWriter::new(Form::For(self.receiver), self.has_functions, about);
+        let has_all_slots = self.slots == SlotRange::ALL;
+        let aux = &aux[usize::from(has_all_slots)..];
+        let mut writer = FileWriter::new(RdbFormat::For(self.receiver), self.has_functions, aux);
         let (mut losses, mut eventual) = (Losses::default(), 0);
-        let mut is_there = true;
+        let mut is_connected = true;
         let read = walk.read(|chunk| {
-            let mut reader = ChunkReader::new(&chunk).map_err(damaged)?;
-            while let Some((record, _)) = reader.next_record().map_err(damaged)? {
+            let mut reader = ChunkReader::new(&chunk).map_err(corrupt)?;
+            while let Some((record, _)) = reader.next_record().map_err(corrupt)? {
                 match record {
                     // A split has left it here.
                     Record::Entry(entry)
-                        if !is_whole && !self.slots.contains(slot_of(entry.key)) => {}
+                        if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
                     Record::Catalog(image) => {
                         let catalog = Catalog::from_image(image).map_err(Fatal::Setup)?;
@@ -159,19 +159,19 @@ impl Snapshot {
                     }
                     _ => {}
                 }
-                if writer.len() >= RDB_PART_BYTES && !feeder.put(writer.take()) {
-                    is_there = false;
+                if writer.len() >= RDB_PART_BYTES && !pipe.put(writer.take()) {
+                    is_connected = false;
                     return Err(Fatal::Setup("the client disconnected".into()));
                 }
             }
             Ok(())
         });
-        if !is_there {
+        if !is_connected {
             return Ok(None);
         }
         read?;
         let omitted = losses.count() + u64::from(eventual);
-        Ok(feeder.put(writer.finish()).then_some(omitted))
+        Ok(pipe.put(writer.finish()).then_some(omitted))
     }
 
     fn write_entry(
@@ -185,7 +185,7 @@ impl Snapshot {
             put(ValueRef::String(string));
             return Ok(());
         }
-        let value = Value::read_image(&mut ImageReader::new(entry.value)).map_err(damaged)?;
+        let value = Value::read_image(&mut ImageReader::new(entry.value)).map_err(corrupt)?;
         let mut lose = |loss| losses.add(self.name(), loss, entry.key);
         if self.receiver.check(value.view(), &mut lose) {
             writer.entry(
@@ -239,8 +239,8 @@ fn metadata(catalog: &Catalog) -> Metadata {
     }
 }
 
-fn damaged(why: ImageError) -> Fatal {
+fn corrupt(error: ImageError) -> Fatal {
     Fatal::Corrupt {
-        what: format!("corrupt value in the checkpoint: {}", why.0),
+        what: format!("corrupt value in the checkpoint: {}", error.0),
     }
 }

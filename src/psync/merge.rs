@@ -18,7 +18,7 @@ pub struct Part {
     pub shard: usize,
     /// It has run the log up to this index: with this part, all that it changed until there is told.
     pub upto: u64,
-    pub passed: Propagated,
+    pub commands: Propagated,
 }
 
 /// What comes next for those who follow.
@@ -32,7 +32,7 @@ pub struct Piece {
 }
 
 /// Joins the parts. What waits here is what one shard has run and another has not, which is bounded as deliveries are.
-pub(super) struct Joining {
+pub(super) struct PartMerger {
     merge: Merge<Propagated>,
     /// Up to this log index everything was handed on.
     complete: u64,
@@ -41,25 +41,25 @@ pub(super) struct Joining {
     /// The database that who follows has selected.
     db: Option<u8>,
     /// Before the first mark, shards may not have written everything down.
-    has_begun: bool,
+    has_started: bool,
 }
 
-impl Joining {
-    pub fn new(shards: usize) -> Joining {
-        Joining {
+impl PartMerger {
+    pub fn new(shards: usize) -> PartMerger {
+        PartMerger {
             merge: Merge::new(shards),
             complete: 0,
             marks: VecDeque::new(),
             db: None,
-            has_begun: false,
+            has_started: false,
         }
     }
 
     /// Forgets what was told, but for how far each shard has run.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         self.merge.clear();
         self.marks.clear();
-        (self.db, self.has_begun) = (None, false);
+        (self.db, self.has_started) = (None, false);
     }
 
     /// A checkpoint begins with the state at this log index, behind which nothing was delivered yet.
@@ -68,13 +68,13 @@ impl Joining {
             self.marks.push_back(index);
             return None;
         }
-        Some(self.begin_at(index, Vec::new()))
+        Some(self.mark_piece(index, Vec::new()))
     }
 
     /// The piece that ends where a checkpoint begins.
-    fn begin_at(&mut self, index: u64, bytes: Vec<u8>) -> Piece {
+    fn mark_piece(&mut self, index: u64, bytes: Vec<u8>) -> Piece {
         // Who begins there has selected nothing.
-        (self.db, self.has_begun) = (None, true);
+        (self.db, self.has_started) = (None, true);
         self.complete = index;
         Piece {
             bytes,
@@ -84,19 +84,19 @@ impl Joining {
     }
 
     /// Takes a part, and answers with what is complete by it.
-    pub fn take(&mut self, part: Part) -> Vec<Piece> {
-        self.merge.add(part.shard, part.upto, part.passed);
+    pub fn add(&mut self, part: Part) -> Vec<Piece> {
+        self.merge.add(part.shard, part.upto, part.commands);
         let upto = self.merge.complete().unwrap_or(0);
         let mut pieces = Vec::new();
         while let Some(index) = self.marks.front().copied().filter(|index| *index <= upto) {
             self.marks.pop_front();
             let bytes = self.write(index);
-            pieces.push(self.begin_at(index, bytes));
+            pieces.push(self.mark_piece(index, bytes));
         }
         if upto > self.complete {
             let bytes = self.write(upto);
             self.complete = upto;
-            if self.has_begun {
+            if self.has_started {
                 pieces.push(Piece {
                     bytes,
                     index: upto,
@@ -138,32 +138,32 @@ fn put_mutation<'c>(
     selected: &mut Option<u8>,
     out: &mut Vec<u8>,
 ) {
-    let (mut together, mut behind) = (Vec::new(), Vec::new());
+    let (mut atomic, mut deferred) = (Vec::new(), Vec::new());
     let mut hashes = HashSet::new();
     for (db, command) in commands {
         if command.starts_with(FIELD_EXPIRY) {
             with_args(command, |args| {
                 hashes.extend(args.at(1).map(<[u8]>::to_vec));
             });
-            behind.push((db, command));
+            deferred.push((db, command));
             continue;
         }
         let needs = |args: Args<'_>| {
             args.is(0, "swapdb") || args.iter_from(1).any(|word| hashes.contains(word))
         };
-        if !behind.is_empty() && with_args(command, needs) {
-            put_together(&std::mem::take(&mut together), selected, out);
-            put_each(behind.drain(..), selected, out);
+        if !deferred.is_empty() && with_args(command, needs) {
+            put_transaction(&std::mem::take(&mut atomic), selected, out);
+            put_each(deferred.drain(..), selected, out);
             hashes.clear();
         }
-        together.push((db, command));
+        atomic.push((db, command));
     }
-    put_together(&together, selected, out);
-    put_each(behind, selected, out);
+    put_transaction(&atomic, selected, out);
+    put_each(deferred, selected, out);
 }
 
 /// Appends commands that are carried out as one.
-fn put_together(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
+fn put_transaction(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
     if commands.len() < 2 {
         return put_each(commands.iter().copied(), selected, out);
     }
@@ -191,11 +191,11 @@ fn put_each<'c>(
 }
 
 /// Looks at the words of a command that was encoded here.
-fn with_args<R>(command: &[u8], look: impl FnOnce(Args<'_>) -> R) -> R {
+fn with_args<R>(command: &[u8], inspect: impl FnOnce(Args<'_>) -> R) -> R {
     let mut decoder = Decoder::default();
     let decoded = decoder.decode(command);
     debug_assert!(decoded.is_ok(), "{decoded:?}");
-    look(Args::new(command, decoder.spans()))
+    inspect(Args::new(command, decoder.spans()))
 }
 
 /// Appends a command.
@@ -208,19 +208,19 @@ mod tests {
     use super::*;
 
     fn part(shard: usize, upto: u64, commands: &[(u64, u8, &str)]) -> Part {
-        let mut passed = Propagated::default();
+        let mut propagated = Propagated::default();
         for (version, db, word) in commands {
-            passed.put(*version, *db, &[word.as_bytes()]);
+            propagated.put(*version, *db, &[word.as_bytes()]);
         }
         Part {
             shard,
             upto,
-            passed,
+            commands: propagated,
         }
     }
 
     /// The words of a piece, with its index; in brackets where a checkpoint begins behind it.
-    fn shown(pieces: Vec<Piece>) -> Vec<String> {
+    fn render(pieces: Vec<Piece>) -> Vec<String> {
         let pieces = pieces.into_iter().map(|piece| {
             let text = String::from_utf8(piece.bytes).unwrap();
             let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
@@ -233,39 +233,39 @@ mod tests {
         pieces.collect()
     }
 
-    const fn at(index: u64, place: u64) -> u64 {
-        crate::version::Version::new(index, place).0
+    const fn at(index: u64, position: u64) -> u64 {
+        crate::version::Version::new(index, position).0
     }
 
     /// One mutation, as it is told to those who have selected database 0.
-    fn told(lines: &[&str]) -> String {
-        let mut passed = Propagated::default();
+    fn streamed(lines: &[&str]) -> String {
+        let mut propagated = Propagated::default();
         for line in lines {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            passed.put(at(1, 0), 0, &words);
+            propagated.put(at(1, 0), 0, &words);
         }
         let mut bytes = Vec::new();
-        put_mutation(passed.mutation_at(0), &mut Some(0), &mut bytes);
+        put_mutation(propagated.mutation_at(0), &mut Some(0), &mut bytes);
         let text = String::from_utf8(bytes).unwrap();
         let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
         words.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn when_fields_expire_is_told_behind_the_rest() {
+    fn field_expiry_is_sent_after_the_transaction() {
         let expiry = "HPEXPIREAT h 9 FIELDS 1 f";
         assert_eq!(
-            told(&["HSET h f v", expiry, "SET a b"]),
+            streamed(&["HSET h f v", expiry, "SET a b"]),
             format!("MULTI HSET h f v SET a b EXEC {expiry}")
         );
         assert_eq!(
-            told(&["HSET h f v", expiry]),
+            streamed(&["HSET h f v", expiry]),
             format!("HSET h f v {expiry}")
         );
         // The field has no expiry behind the second one, and the hash has another name behind the third.
         for next in ["HSET h f w", "RENAME h i", "swapdb 0 1"] {
             assert_eq!(
-                told(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
+                streamed(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
                 format!("MULTI SET a b HSET h f v EXEC {expiry} MULTI {next} SET a c EXEC")
             );
         }
@@ -273,44 +273,40 @@ mod tests {
 
     #[test]
     fn the_pieces_of_a_mutation_are_one_transaction() {
-        let mut joining = Joining::new(2);
-        joining.mark(0);
+        let mut merger = PartMerger::new(2);
+        merger.mark(0);
         let first = part(0, 1, &[(at(1, 0), 0, "a"), (at(1, 1), 0, "c")]);
-        assert!(joining.take(first).is_empty());
-        let joined = joining.take(part(1, 1, &[(at(1, 0), 0, "b")]));
-        assert_eq!(shown(joined), ["MULTI SELECT 0 a b EXEC SELECT 0 c 1"]);
+        assert!(merger.add(first).is_empty());
+        let joined = merger.add(part(1, 1, &[(at(1, 0), 0, "b")]));
+        assert_eq!(render(joined), ["MULTI SELECT 0 a b EXEC SELECT 0 c 1"]);
     }
 
     #[test]
-    fn parts_are_joined_in_the_order_of_the_log() {
-        let mut joining = Joining::new(2);
+    fn parts_are_merged_in_log_order() {
+        let mut merger = PartMerger::new(2);
         // Of what was before the first checkpoint nobody knows if it is all.
-        assert!(
-            joining
-                .take(part(0, 4, &[(at(4, 0), 0, "early")]))
-                .is_empty()
-        );
-        assert!(joining.mark(5).is_none());
-        assert!(joining.take(part(1, 5, &[])).is_empty());
-        let begun = joining.take(part(0, 7, &[(at(6, 1), 0, "b"), (at(7, 0), 2, "d")]));
-        assert_eq!(shown(begun), ["() 5"]);
+        assert!(merger.add(part(0, 4, &[(at(4, 0), 0, "early")])).is_empty());
+        assert!(merger.mark(5).is_none());
+        assert!(merger.add(part(1, 5, &[])).is_empty());
+        let started = merger.add(part(0, 7, &[(at(6, 1), 0, "b"), (at(7, 0), 2, "d")]));
+        assert_eq!(render(started), ["() 5"]);
         let more = part(
             1,
             6,
             &[(at(6, 0), 0, "a"), (at(6, 2), 1, "c"), (at(6, 2), 1, "C")],
         );
         assert_eq!(
-            shown(joining.take(more)),
+            render(merger.add(more)),
             ["SELECT 0 a b MULTI SELECT 1 c C EXEC 6"]
         );
         // One more checkpoint, where everything was told already: who begins there selects anew.
-        assert_eq!(shown(Vec::from_iter(joining.mark(6))), ["() 6"]);
-        assert_eq!(shown(joining.take(part(1, 9, &[]))), ["SELECT 2 d 7"]);
-        assert!(joining.mark(9).is_none());
+        assert_eq!(render(Vec::from_iter(merger.mark(6))), ["() 6"]);
+        assert_eq!(render(merger.add(part(1, 9, &[]))), ["SELECT 2 d 7"]);
+        assert!(merger.mark(9).is_none());
         let last = part(0, 10, &[(at(8, 0), 2, "e"), (at(10, 0), 2, "f")]);
-        assert_eq!(shown(joining.take(last)), ["(e) 9"]);
-        assert_eq!(shown(joining.take(part(1, 10, &[]))), ["SELECT 2 f 10"]);
-        joining.begin_anew();
-        assert!(joining.take(part(0, 11, &[])).is_empty());
+        assert_eq!(render(merger.add(last)), ["(e) 9"]);
+        assert_eq!(render(merger.add(part(1, 10, &[]))), ["SELECT 2 f 10"]);
+        merger.reset();
+        assert!(merger.add(part(0, 11, &[])).is_empty());
     }
 }

@@ -33,8 +33,8 @@ use crate::config::{Config, OutputLimit};
 use crate::rdb::Receiver;
 
 use losses::Losses;
-use merge::{Joining, Part, Piece};
-use stream::{Asked, Backlog, Stream};
+use merge::{Part, PartMerger, Piece};
+use stream::{Backlog, Stream, StreamRequest};
 use translate::translate;
 
 pub use commands::{SLOTS_QUERY, SyncRequest, put_replicas, replconf};
@@ -49,21 +49,21 @@ pub struct HasReplicas(Arc<AtomicBool>);
 
 impl HasReplicas {
     #[inline]
-    fn is(&self) -> bool {
+    fn get(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
 
-    fn set(&self, is_followed: bool) {
-        self.0.store(is_followed, Ordering::SeqCst);
+    fn set(&self, has_replicas: bool) {
+        self.0.store(has_replicas, Ordering::SeqCst);
     }
 }
 
 /// A connection that has something to send: its core, and what that knows it by.
-type Waiting = (usize, u64);
+type ReplicaConnection = (usize, u64);
 
 /// The streams, as the Raft core makes them.
 pub struct Replicas {
-    joining: RefCell<Joining>,
+    merger: RefCell<PartMerger>,
     /// One for each kind of replica that follows, or did within `repl-backlog-ttl`. There are only a few kinds.
     streams: RefCell<Vec<(Receiver, Stream)>>,
     limits: Cell<(Backlog, OutputLimit)>,
@@ -72,7 +72,7 @@ pub struct Replicas {
 impl Replicas {
     pub fn new(shards: usize) -> Replicas {
         Replicas {
-            joining: RefCell::new(Joining::new(shards)),
+            merger: RefCell::new(PartMerger::new(shards)),
             streams: RefCell::default(),
             limits: Cell::default(),
         }
@@ -80,20 +80,20 @@ impl Replicas {
 
     /// Lets one more follow. Answers whether it may go on where it was; else it is to be sent a checkpoint that
     /// begins from now on, once the cores know that the node is [`HasReplicas`].
-    fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
+    fn attach(&self, request: StreamRequest, now_ms: u64) -> (Replica, bool) {
         let mut streams = self.streams.borrow_mut();
         if streams.is_empty() {
-            self.joining.borrow_mut().begin_anew();
+            self.merger.borrow_mut().reset();
         }
-        let found = streams.iter().position(|one| one.0 == asked.receiver);
+        let found = streams.iter().position(|one| one.0 == request.receiver);
         let at = found.unwrap_or_else(|| {
             let (stream, (backlog, limit)) = (Stream::default(), self.limits.get());
             stream.tick(backlog, limit, now_ms);
-            stream.begin_anew();
-            streams.push((asked.receiver, stream));
+            stream.reset();
+            streams.push((request.receiver, stream));
             streams.len() - 1
         });
-        streams[at].1.attach(asked, now_ms)
+        streams[at].1.attach(request, now_ms)
     }
 
     fn is_on(&self) -> bool {
@@ -104,7 +104,7 @@ impl Replicas {
     fn append(&self, mut piece: Piece) {
         let streams = self.streams.borrow();
         for (at, (receiver, stream)) in streams.iter().enumerate() {
-            let mut lose = |loss, key: &[u8]| stream.lose(loss, key);
+            let mut lose = |loss, key: &[u8]| stream.record_loss(loss, key);
             let bytes = match translate(&piece.bytes, *receiver, &mut lose) {
                 Some(translated) => translated,
                 None if at + 1 == streams.len() => std::mem::take(&mut piece.bytes),
@@ -117,32 +117,32 @@ impl Replicas {
     /// A checkpoint begins with the state at this log index.
     pub fn mark(&self, index: u64) {
         if self.is_on()
-            && let Some(piece) = self.joining.borrow_mut().mark(index)
+            && let Some(piece) = self.merger.borrow_mut().mark(index)
         {
             self.append(piece);
         }
     }
 
     /// The state was replaced by another node's: whoever follows has to begin anew.
-    pub fn replaced(&self) {
+    pub fn force_full_resync(&self) {
         if self.is_on() {
-            self.joining.borrow_mut().begin_anew();
+            self.merger.borrow_mut().reset();
             let streams = self.streams.borrow();
-            streams.iter().for_each(|(_, stream)| stream.begin_anew());
+            streams.iter().for_each(|(_, stream)| stream.reset());
         }
     }
 
     /// Takes what a shard has changed. Answers who has something to send.
-    fn take(&self, mut part: Part) -> Vec<Waiting> {
+    fn add_part(&self, mut part: Part) -> Vec<ReplicaConnection> {
         if !self.is_on() {
             return Vec::new();
         }
-        if part.passed.has_overflowed() {
+        if part.commands.has_overflowed() {
             tracing::warn!("a script wrote more than can be buffered for replicas");
-            self.replaced();
-            part.passed.clear();
+            self.force_full_resync();
+            part.commands.clear();
         }
-        let pieces = self.joining.borrow_mut().take(part);
+        let pieces = self.merger.borrow_mut().add(part);
         if pieces.is_empty() {
             return Vec::new();
         }
@@ -153,7 +153,7 @@ impl Replicas {
 
     /// About ten times a second: gives signs of life, cuts off who is silent or slow, and ends a stream when nobody
     /// has followed it for long. Answers whether any goes on, and who has something to send.
-    fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<Waiting>) {
+    fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<ReplicaConnection>) {
         let limit = config.output_limits().replica;
         let backlog = Backlog {
             bytes: config.backlog_bytes(),

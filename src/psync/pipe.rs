@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::{Arc, Condvar, MutexGuard};
 
-use crate::limits::FEED_BYTES_MAX;
+use crate::limits::RDB_BUFFER_BYTES_MAX;
 use crate::sync::{Mutex, unpoisoned};
 
 /// The client's end.
@@ -26,7 +26,7 @@ struct Shared {
 struct State {
     pieces: VecDeque<Vec<u8>>,
     bytes: usize,
-    has_begun: bool,
+    has_started: bool,
     has_ended: bool,
     is_dropped: bool,
 }
@@ -78,15 +78,15 @@ impl Pipe {
 
 /// The client's end for a thread that waits.
 pub struct PipeReader {
-    feed: Pipe,
+    pipe: Pipe,
     piece: Vec<u8>,
     taken: usize,
 }
 
 impl From<Pipe> for PipeReader {
-    fn from(feed: Pipe) -> PipeReader {
+    fn from(pipe: Pipe) -> PipeReader {
         PipeReader {
-            feed,
+            pipe,
             piece: Vec::new(),
             taken: 0,
         }
@@ -96,7 +96,7 @@ impl From<Pipe> for PipeReader {
 impl Read for PipeReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.piece.len() {
-            match self.feed.wait() {
+            match self.pipe.wait() {
                 Some(piece) => (self.piece, self.taken) = (piece, 0),
                 None => return Ok(0),
             }
@@ -120,10 +120,10 @@ impl PipeWriter {
     /// Hands bytes over, waiting for room. False where the client is gone.
     pub fn put(&self, bytes: Vec<u8>) -> bool {
         let mut state = self.0.state.lock();
-        while state.bytes > FEED_BYTES_MAX && !state.is_dropped {
+        while state.bytes > RDB_BUFFER_BYTES_MAX && !state.is_dropped {
             state = self.0.wait(state);
         }
-        state.has_begun = true;
+        state.has_started = true;
         state.bytes += bytes.len();
         state.pieces.push_back(bytes);
         self.0.changed.notify_one();
@@ -134,7 +134,7 @@ impl PipeWriter {
     /// [`PipeWriter::put`] was called or the client is gone.
     pub fn keep_alive(&self) -> bool {
         let mut state = self.0.state.lock();
-        let is_preparing = !state.has_begun && !state.is_dropped;
+        let is_preparing = !state.has_started && !state.is_dropped;
         if is_preparing && state.pieces.is_empty() {
             state.bytes += 1;
             state.pieces.push_back(b"\n".to_vec());
@@ -156,13 +156,13 @@ mod tests {
 
     #[test]
     fn no_keep_alive_follows_the_first_data() {
-        let (feed, feeder) = Pipe::new();
-        assert!(feeder.keep_alive() && feeder.keep_alive());
-        feeder.put(b"$EOF".to_vec());
-        assert!(!feeder.keep_alive());
-        drop(feeder);
+        let (pipe, writer) = Pipe::new();
+        assert!(writer.keep_alive() && writer.keep_alive());
+        writer.put(b"$EOF".to_vec());
+        assert!(!writer.keep_alive());
+        drop(writer);
         let mut out = Vec::new();
-        while !feed.take(&mut out) {}
+        while !pipe.take(&mut out) {}
         assert_eq!(out, b"\n$EOF");
     }
 }

@@ -12,12 +12,12 @@ use crate::resp::Error;
 use crate::rt::{self, mesh::Outbox};
 use crate::shard::Shard;
 
-use super::commands::{SyncRequest, Wanted};
+use super::commands::{SyncKind, SyncRequest};
 use super::full_sync::{Destination, Snapshot, check_complete};
 use super::merge::Part;
 use super::pipe::{Pipe, PipeWriter};
 use super::stream::{Replica, ReplicaView};
-use super::{HasReplicas, Replicas, Waiting};
+use super::{HasReplicas, ReplicaConnection, Replicas};
 
 /// How often a newline is sent while a snapshot is prepared.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ impl Primary {
     /// Whether shards have to record their changes as commands.
     #[inline]
     pub fn is_active(&self) -> bool {
-        self.has_replicas.is()
+        self.has_replicas.get()
     }
 
     /// Sends the shard's changes to the Raft core. Once per iteration.
@@ -96,15 +96,15 @@ impl Primary {
             }
             return;
         }
-        let (upto, passed) = (shard.applied(), shard.take_propagated());
-        if passed.is_empty() && self.sent_upto == Some(upto) {
+        let (upto, commands) = (shard.applied(), shard.take_propagated());
+        if commands.is_empty() && self.sent_upto == Some(upto) {
             return;
         }
         self.sent_upto = Some(upto);
         let part = Part {
             shard: shard.id(),
             upto,
-            passed,
+            commands,
         };
         out.send(self.raft_core, Message::Part(part.into()));
     }
@@ -113,7 +113,7 @@ impl Primary {
     pub fn receive(&self, message: Message, out: &mut impl Outbox<Message>) -> Option<u64> {
         match message {
             Message::HasMore(client) => return Some(client),
-            Message::Part(part) => wake(self.replicas.as_ref()?.take(*part), out),
+            Message::Part(part) => wake(self.replicas.as_ref()?.add_part(*part), out),
         }
         None
     }
@@ -139,14 +139,15 @@ impl Primary {
     /// This node has no data, or only a part.
     pub fn start(
         &self,
-        SyncRequest { mark, wanted }: SyncRequest,
+        SyncRequest { mark, kind }: SyncRequest,
         source: &impl Checkpoints,
         catalog: &Catalog,
         now_ms: u64,
     ) -> Result<Started, Error> {
-        let (snapshot, replica, code) = match wanted {
-            Wanted::Snapshot(receiver) => {
-                check_source(source, catalog).map_err(|why| Error::new(format!("ERR {why}")))?;
+        let (snapshot, replica, code) = match kind {
+            SyncKind::Snapshot(receiver) => {
+                check_source(source, catalog)
+                    .map_err(|error| Error::new(format!("ERR {error}")))?;
                 let destination = Destination::Client { mark };
                 (
                     Some(Snapshot::of(destination, receiver, catalog)),
@@ -154,13 +155,13 @@ impl Primary {
                     "ERR",
                 )
             }
-            Wanted::Stream(asked) => {
+            SyncKind::Stream(request) => {
                 let replicas = self.replicas.as_ref().filter(|_| !source.is_witness());
                 let replicas = replicas.ok_or(Error::fixed(
                     "ERR a witness has no data: replicate from another node",
                 ))?;
-                let (knows_offsets, receiver) = (asked.knows_offsets, asked.receiver);
-                let (replica, is_partial) = replicas.attach(asked, now_ms);
+                let (knows_offsets, receiver) = (request.knows_offsets, request.receiver);
+                let (replica, is_partial) = replicas.attach(request, now_ms);
                 // From here on every shard records its changes, and the checkpoint begins later.
                 self.has_replicas.set(true);
                 let destination = Destination::Replica {
@@ -182,17 +183,17 @@ impl Primary {
 pub fn back_up(
     source: &impl Checkpoints,
     catalog: &Catalog,
-    give: impl FnOnce(Result<Pipe, String>) + 'static,
+    on_ready: impl FnOnce(Result<Pipe, String>) + 'static,
 ) {
-    if let Err(why) = check_source(source, catalog) {
-        return give(Err(why));
+    if let Err(error) = check_source(source, catalog) {
+        return on_ready(Err(error));
     }
     let snapshot = Snapshot::of(Destination::Backup, Receiver::Lossless, catalog);
     let store = source.store();
     source.save(move |saved| {
         let (pipe, writer) = Pipe::new();
-        let begun = saved.and_then(|()| snapshot.spawn(&store, writer.into()));
-        give(begun.map(|()| pipe));
+        let started = saved.and_then(|()| snapshot.spawn(&store, writer.into()));
+        on_ready(started.map(|()| pipe));
     });
 }
 
@@ -210,8 +211,8 @@ fn send_snapshot(snapshot: Snapshot, source: &impl Checkpoints, code: &'static s
     let (writer, store) = (Arc::new(writer), source.store());
     keep_alive(&writer);
     source.save(move |saved| {
-        if let Err(why) = saved.and_then(|()| snapshot.spawn(&store, writer.clone())) {
-            writer.put(format!("-{code} {why}\r\n").into_bytes());
+        if let Err(error) = saved.and_then(|()| snapshot.spawn(&store, writer.clone())) {
+            writer.put(format!("-{code} {error}\r\n").into_bytes());
         }
     });
     pipe
@@ -231,7 +232,7 @@ fn keep_alive(writer: &Arc<PipeWriter>) {
     });
 }
 
-fn wake(waiting: Vec<Waiting>, out: &mut impl Outbox<Message>) {
+fn wake(waiting: Vec<ReplicaConnection>, out: &mut impl Outbox<Message>) {
     for (core, client) in waiting {
         out.send(core, Message::HasMore(client));
     }

@@ -1,7 +1,7 @@
 //! A replication stream: its backlog, and each replica's offset in it.
 //!
 //! The Raft core appends, the cores of the replicas' connections read, and the full-sync threads look up offsets. The
-//! lock is held no longer than a copy of [`STREAM_TAKE_BYTES`] takes.
+//! lock is held no longer than a copy of [`BACKLOG_SEND_BYTES`] takes.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar};
@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::config::OutputLimit;
-use crate::limits::{REPLICA_PING_MS, REPLICA_SILENCE_MS, STREAM_BLOCK_BYTES, STREAM_TAKE_BYTES};
+use crate::limits::{BACKLOG_BLOCK_BYTES, BACKLOG_SEND_BYTES, REPLICA_PING_MS, REPLICA_TIMEOUT_MS};
 use crate::rdb::{Loss, Receiver};
 use crate::rt;
 use crate::sync::{Mutex, unpoisoned};
 
-use super::Waiting;
+use super::ReplicaConnection;
 use super::losses::Losses;
 use super::merge::{Piece, put};
 
@@ -25,7 +25,7 @@ const LARGE_BYTES: usize = 1 << 20;
 const MARKS: usize = 16;
 
 /// How long a checkpoint may lie on the disk before every shard has told what came before it.
-const MARK_PATIENCE: Duration = Duration::from_secs(30);
+const MARK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is kept for replicas that were cut off.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,9 +37,9 @@ pub struct Backlog {
 
 /// What a replica asks for.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct StreamRequest {
     /// The stream that it has followed, and the offset of the next byte that it wants, from 1 on.
-    pub onward: Option<(String, u64)>,
+    pub resume_from: Option<(String, u64)>,
     /// Where it says that it is.
     pub address: String,
     pub port: u16,
@@ -47,7 +47,7 @@ pub struct Asked {
     pub knows_offsets: bool,
     pub receiver: Receiver,
     /// Its connection.
-    pub connection: Waiting,
+    pub connection: ReplicaConnection,
 }
 
 /// A replica as `INFO` shows it.
@@ -59,7 +59,7 @@ pub struct ReplicaView {
     /// The log index up to which it is known to have everything. `None`: it has all that there is.
     pub index: Option<u64>,
     /// How long it has not been heard of.
-    pub silent_ms: u64,
+    pub idle_ms: u64,
     /// Values that it did not get in full, and eventual databases. An upper bound after a partial resync.
     pub omitted: u64,
 }
@@ -85,20 +85,20 @@ struct State {
     index: u64,
     /// Log indexes of checkpoints, and where the stream goes on behind them.
     marks: VecDeque<(u64, u64)>,
-    followers: Vec<ReplicaState>,
+    replicas: Vec<ReplicaState>,
     next_number: u64,
     backlog: Backlog,
     limit: OutputLimit,
     pinged_ms: u64,
     /// When somebody followed last.
-    followed_ms: u64,
+    last_attached_ms: u64,
     /// What the commands lack, and the most that a snapshot has lacked.
     losses: Losses,
     snapshot_omitted_max: u64,
 }
 
 struct Block {
-    begin: u64,
+    start: u64,
     bytes: Vec<u8>,
     /// The log index up to which everything is there at its end.
     index: u64,
@@ -107,78 +107,83 @@ struct Block {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// A checkpoint is being written for it, or sent to it.
-    Waits,
+    AwaitingSnapshot,
     /// It has the checkpoint, and reads it.
-    Loads,
+    Loading,
     Online,
     /// It was too slow, or silent, or what it follows is no more.
-    Cut,
+    Disconnected,
 }
 
 struct ReplicaState {
     number: u64,
-    asked: Asked,
+    request: StreamRequest,
     stage: Stage,
     /// Offset of what it was sent: all behind that is kept. While it waits for its checkpoint: of the end when it came.
     sent: u64,
     /// Its checkpoint is there, and `sent` where that ends.
-    has_begun: bool,
+    has_started: bool,
     acknowledged: u64,
-    heard_ms: u64,
+    last_active_ms: u64,
     over_soft_since_ms: Option<u64>,
     omitted: u64,
 }
 
 impl Block {
     fn end(&self) -> u64 {
-        self.begin + self.bytes.len() as u64
+        self.start + self.bytes.len() as u64
     }
 }
 
 impl State {
-    fn begin(&self) -> u64 {
-        self.blocks.front().map_or(self.end, |block| block.begin)
+    fn start(&self) -> u64 {
+        self.blocks.front().map_or(self.end, |block| block.start)
     }
 
     fn find(&mut self, number: u64) -> Option<&mut ReplicaState> {
-        let mut followers = self.followers.iter_mut();
-        followers.find(|one| one.number == number && one.stage != Stage::Cut)
+        let mut replicas = self.replicas.iter_mut();
+        replicas.find(|one| one.number == number && one.stage != Stage::Disconnected)
     }
 
     fn append(&mut self, bytes: Vec<u8>, index: u64) {
-        let begin = self.end;
+        let start = self.end;
         self.end += bytes.len() as u64;
         match self.blocks.back_mut() {
-            Some(last) if last.bytes.len().max(bytes.len()) < STREAM_BLOCK_BYTES => {
+            Some(last) if last.bytes.len().max(bytes.len()) < BACKLOG_BLOCK_BYTES => {
                 last.bytes.extend_from_slice(&bytes);
                 last.index = index;
             }
             // What is large is not copied.
             _ => self.blocks.push_back(Block {
-                begin,
+                start,
                 bytes,
                 index,
             }),
         }
         let (end, limit) = (self.end, self.limit);
-        for one in &mut self.followers {
-            let waits = end - one.needed_from(&self.marks, end);
-            if one.stage != Stage::Cut && limit.is_passed(waits as usize) {
-                one.cut("client-output-buffer-limit exceeded (hard limit)");
+        for one in &mut self.replicas {
+            let lag_bytes = end - one.needed_from(&self.marks, end);
+            if one.stage != Stage::Disconnected && limit.is_exceeded(lag_bytes as usize) {
+                one.disconnect("client-output-buffer-limit exceeded (hard limit)");
             }
         }
-        self.forget();
+        self.trim();
     }
 
     /// Forgets what nobody is to be sent any more.
-    fn forget(&mut self) {
-        let there = self.followers.iter().filter(|one| one.stage != Stage::Cut);
+    fn trim(&mut self) {
+        let connected = self
+            .replicas
+            .iter()
+            .filter(|one| one.stage != Stage::Disconnected);
         let backlog = self.end.saturating_sub(self.backlog.bytes);
-        let needed = there.map(|one| one.needed_from(&self.marks, self.end));
-        let kept = needed.chain([backlog]).min().unwrap_or(self.end);
-        let gone = self.blocks.partition_point(|block| block.end() <= kept);
-        let gone = self.blocks.drain(..gone);
-        let large = gone.filter(|block| block.bytes.len() >= LARGE_BYTES);
+        let needed = connected.map(|one| one.needed_from(&self.marks, self.end));
+        let retain_from = needed.chain([backlog]).min().unwrap_or(self.end);
+        let obsolete = self
+            .blocks
+            .partition_point(|block| block.end() <= retain_from);
+        let obsolete = self.blocks.drain(..obsolete);
+        let large = obsolete.filter(|block| block.bytes.len() >= LARGE_BYTES);
         let large: Vec<Block> = large.collect();
         if !large.is_empty() {
             rt::discard(large);
@@ -191,8 +196,8 @@ impl State {
         if offset >= self.commands_end {
             return (self.index < written_index).then_some(self.index);
         }
-        let behind = self.blocks.partition_point(|block| block.end() <= offset);
-        let last = behind.checked_sub(1).and_then(|at| self.blocks.get(at));
+        let next_block = self.blocks.partition_point(|block| block.end() <= offset);
+        let last = next_block.checked_sub(1).and_then(|at| self.blocks.get(at));
         Some(last.map_or(0, |block| block.index))
     }
 }
@@ -201,33 +206,33 @@ impl ReplicaState {
     /// Offset from which on it is still to be sent what there is. It takes the first checkpoint that begins behind its
     /// coming.
     fn needed_from(&self, marks: &VecDeque<(u64, u64)>, end: u64) -> u64 {
-        if self.has_begun {
+        if self.has_started {
             return self.sent;
         }
         let mark = marks.iter().find(|(_, offset)| *offset >= self.sent);
         mark.map_or(end, |(_, offset)| *offset)
     }
 
-    fn cut(&mut self, why: &str) {
-        let (address, port) = (&self.asked.address, self.asked.port);
-        tracing::warn!("disconnecting replica {address}:{port}: {why}");
-        self.stage = Stage::Cut;
+    fn disconnect(&mut self, reason: &str) {
+        let (address, port) = (&self.request.address, self.request.port);
+        tracing::warn!("disconnecting replica {address}:{port}: {reason}");
+        self.stage = Stage::Disconnected;
     }
 
     /// Looks at what has lasted too long.
-    fn look(&mut self, waits: u64, limit: OutputLimit, now_ms: u64) {
-        if limit.soft_bytes == 0 || waits <= limit.soft_bytes {
+    fn check_timeouts(&mut self, lag_bytes: u64, limit: OutputLimit, now_ms: u64) {
+        if limit.soft_bytes == 0 || lag_bytes <= limit.soft_bytes {
             self.over_soft_since_ms = None;
         } else {
             let since_ms = *self.over_soft_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
-                return self.cut("client-output-buffer-limit exceeded (soft limit)");
+                return self.disconnect("client-output-buffer-limit exceeded (soft limit)");
             }
         }
-        let silent_ms = now_ms.saturating_sub(self.heard_ms);
+        let idle_ms = now_ms.saturating_sub(self.last_active_ms);
         // What it reads of its checkpoint is a word as well, and it gives signs of life while it loads that.
-        if self.has_begun && silent_ms > REPLICA_SILENCE_MS {
-            self.cut("replication timeout");
+        if self.has_started && idle_ms > REPLICA_TIMEOUT_MS {
+            self.disconnect("replication timeout");
         }
     }
 }
@@ -239,42 +244,45 @@ impl Stream {
     }
 
     /// What was there counts no more, and who follows is cut off.
-    pub fn begin_anew(&self) {
+    pub fn reset(&self) {
         let mut state = self.0.state.lock();
         let state = &mut *state;
         state.id = format!("{:040x}", rand::random::<u128>());
         state.blocks.clear();
         state.marks.clear();
-        state.followed_ms = clock::now_ms();
-        for one in &mut state.followers {
-            one.cut("a snapshot, a split or a large script has left a gap; full resync required");
+        state.last_attached_ms = clock::now_ms();
+        for one in &mut state.replicas {
+            one.disconnect(
+                "a snapshot, a split or a large script has left a gap; full resync required",
+            );
         }
         self.0.marked.notify_all();
     }
 
     /// See [`Replicas::attach`](super::Replicas::attach).
-    pub fn attach(&self, asked: Asked, now_ms: u64) -> (Replica, bool) {
+    pub fn attach(&self, request: StreamRequest, now_ms: u64) -> (Replica, bool) {
         let mut state = self.0.state.lock();
-        let wanted = asked.onward.as_ref();
+        let wanted = request.resume_from.as_ref();
         let wanted = wanted.filter(|(id, _)| *id == state.id);
         let wanted = wanted.and_then(|(_, next)| next.checked_sub(1));
-        let there = state.begin()..=state.end;
-        let onward = wanted.filter(|offset| there.contains(offset));
+        let retained = state.start()..=state.end;
+        let resume_offset = wanted.filter(|offset| retained.contains(offset));
         let number = state.next_number;
         state.next_number += 1;
-        let sent = onward.unwrap_or(state.end);
-        let omitted = onward.map_or(0, |_| state.snapshot_omitted_max + state.losses.count());
-        state.followers.push(ReplicaState {
+        let sent = resume_offset.unwrap_or(state.end);
+        let omitted =
+            resume_offset.map_or(0, |_| state.snapshot_omitted_max + state.losses.count());
+        state.replicas.push(ReplicaState {
             number,
-            asked,
-            stage: match onward {
+            request,
+            stage: match resume_offset {
                 Some(_) => Stage::Online,
-                None => Stage::Waits,
+                None => Stage::AwaitingSnapshot,
             },
             sent,
-            has_begun: onward.is_some(),
+            has_started: resume_offset.is_some(),
             acknowledged: sent,
-            heard_ms: now_ms,
+            last_active_ms: now_ms,
             over_soft_since_ms: None,
             omitted,
         });
@@ -282,7 +290,7 @@ impl Stream {
             shared: self.0.clone(),
             number,
         };
-        (Replica(handle.into()), onward.is_some())
+        (Replica(handle.into()), resume_offset.is_some())
     }
 
     pub fn append(&self, piece: Piece) {
@@ -303,18 +311,18 @@ impl Stream {
     }
 
     /// Records that the next piece lacks something of a key.
-    pub fn lose(&self, loss: Loss, key: &[u8]) {
+    pub fn record_loss(&self, loss: Loss, key: &[u8]) {
         let mut state = self.0.state.lock();
         state.losses.add("a replica", loss, key);
-        state.followers.iter_mut().for_each(|one| one.omitted += 1);
+        state.replicas.iter_mut().for_each(|one| one.omitted += 1);
     }
 
     /// The connections that have something to send.
-    pub fn waiting(&self) -> Vec<Waiting> {
+    pub fn waiting(&self) -> Vec<ReplicaConnection> {
         let state = self.0.state.lock();
-        let waiting = state.followers.iter();
+        let waiting = state.replicas.iter();
         let waiting = waiting.filter(|one| one.stage == Stage::Online && one.sent < state.end);
-        waiting.map(|one| one.asked.connection).collect()
+        waiting.map(|one| one.request.connection).collect()
     }
 
     /// See [`Replicas::tick`](super::Replicas::tick). Answers whether something was appended.
@@ -329,50 +337,53 @@ impl Stream {
         if state.id.is_empty() {
             return false;
         }
-        for one in &mut state.followers {
-            if one.stage != Stage::Cut {
-                let waits = state.end - one.needed_from(&state.marks, state.end);
-                one.look(waits, limit, now_ms);
+        for one in &mut state.replicas {
+            if one.stage != Stage::Disconnected {
+                let lag_bytes = state.end - one.needed_from(&state.marks, state.end);
+                one.check_timeouts(lag_bytes, limit, now_ms);
             }
         }
-        if !state.followers.is_empty() {
-            state.followed_ms = now_ms;
+        if !state.replicas.is_empty() {
+            state.last_attached_ms = now_ms;
         } else if let Some(ttl_ms) = backlog.ttl_ms
-            && now_ms.saturating_sub(state.followed_ms) > ttl_ms
+            && now_ms.saturating_sub(state.last_attached_ms) > ttl_ms
         {
             state.id.clear();
             state.blocks.clear();
             return false;
         }
         let pings =
-            now_ms.abs_diff(state.pinged_ms) > REPLICA_PING_MS && !state.followers.is_empty();
+            now_ms.abs_diff(state.pinged_ms) > REPLICA_PING_MS && !state.replicas.is_empty();
         if pings {
             state.pinged_ms = now_ms;
             let mut ping = Vec::new();
             put(&[b"PING"], &mut ping);
             state.append(ping, state.index);
         }
-        state.forget();
+        state.trim();
         pings
     }
 
     /// `written_index`: where in the log the last write is.
     pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let state = self.0.state.lock();
-        let there = state.followers.iter().filter(|one| one.stage != Stage::Cut);
-        let views = there.map(|one| ReplicaView {
-            address: one.asked.address.clone(),
-            port: one.asked.port,
+        let connected = state
+            .replicas
+            .iter()
+            .filter(|one| one.stage != Stage::Disconnected);
+        let views = connected.map(|one| ReplicaView {
+            address: one.request.address.clone(),
+            port: one.request.port,
             state: match one.stage {
-                Stage::Waits => "wait_bgsave",
-                Stage::Loads => "send_bulk",
+                Stage::AwaitingSnapshot => "wait_bgsave",
+                Stage::Loading => "send_bulk",
                 _ => "online",
             },
             index: match one.stage {
                 Stage::Online => state.index_at(one.acknowledged, written_index),
                 _ => Some(0),
             },
-            silent_ms: now_ms.saturating_sub(one.heard_ms),
+            idle_ms: now_ms.saturating_sub(one.last_active_ms),
             omitted: one.omitted,
         });
         views.collect()
@@ -403,46 +414,46 @@ impl Replica {
     /// It is about to be sent the checkpoint of this log index. Answers the stream's id, and the offset from which on
     /// it is to be sent what follows. Blocks until every shard has told what came before. `None`: it cannot go on from
     /// there.
-    pub fn begin_at(&self, index: u64) -> Option<(String, u64)> {
+    pub fn start_at(&self, index: u64) -> Option<(String, u64)> {
         let shared = &self.0.shared;
         let is_missing = |state: &mut State| {
-            let is_there = state.find(self.0.number).is_some();
-            is_there && !state.marks.iter().any(|mark| mark.0 == index)
+            let is_attached = state.find(self.0.number).is_some();
+            is_attached && !state.marks.iter().any(|mark| mark.0 == index)
         };
         let waited =
             shared
                 .marked
-                .wait_timeout_while(shared.state.lock(), MARK_PATIENCE, is_missing);
+                .wait_timeout_while(shared.state.lock(), MARK_TIMEOUT, is_missing);
         let mut state = unpoisoned(waited).0;
         let offset = state.marks.iter().find(|mark| mark.0 == index)?.1;
-        if offset < state.begin() {
+        if offset < state.start() {
             return None;
         }
         let id = state.id.clone();
-        let follower = state.find(self.0.number)?;
-        (follower.sent, follower.acknowledged) = (offset, offset);
-        (follower.has_begun, follower.heard_ms) = (true, clock::now_ms());
+        let replica = state.find(self.0.number)?;
+        (replica.sent, replica.acknowledged) = (offset, offset);
+        (replica.has_started, replica.last_active_ms) = (true, clock::now_ms());
         Some((id, offset))
     }
 
     /// All of the checkpoint is on its way, with so many omissions.
-    pub fn loads(&self, omitted: u64) {
+    pub fn snapshot_sent(&self, omitted: u64) {
         let mut state = self.0.shared.state.lock();
         state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
-        if let Some(follower) = state.find(self.0.number) {
-            follower.stage = Stage::Loads;
-            follower.omitted += omitted;
+        if let Some(replica) = state.find(self.0.number) {
+            replica.stage = Stage::Loading;
+            replica.omitted += omitted;
         }
     }
 
     /// Whether it has what comes before the stream.
     pub fn has_checkpoint(&self) -> bool {
         let mut state = self.0.shared.state.lock();
-        let follower = state.find(self.0.number);
-        follower.is_some_and(|one| one.stage != Stage::Waits)
+        let replica = state.find(self.0.number);
+        replica.is_some_and(|one| one.stage != Stage::AwaitingSnapshot)
     }
 
-    pub fn is_cut_off(&self) -> bool {
+    pub fn is_disconnected(&self) -> bool {
         self.0.shared.state.lock().find(self.0.number).is_none()
     }
 
@@ -450,20 +461,20 @@ impl Replica {
     pub fn take(&self, out: &mut Vec<u8>) {
         let mut state = self.0.shared.state.lock();
         let state = &mut *state;
-        let followers = state.followers.iter_mut();
-        let mut followers = followers.filter(|one| one.stage == Stage::Online);
-        let Some(follower) = followers.find(|one| one.number == self.0.number) else {
+        let replicas = state.replicas.iter_mut();
+        let mut replicas = replicas.filter(|one| one.stage == Stage::Online);
+        let Some(replica) = replicas.find(|one| one.number == self.0.number) else {
             return;
         };
         let first = state
             .blocks
-            .partition_point(|block| block.end() <= follower.sent);
+            .partition_point(|block| block.end() <= replica.sent);
         for block in state.blocks.range(first..) {
-            let room = STREAM_TAKE_BYTES.saturating_sub(out.len());
-            let rest = &block.bytes[(follower.sent - block.begin) as usize..];
-            let taken = &rest[..rest.len().min(room)];
+            let remaining = BACKLOG_SEND_BYTES.saturating_sub(out.len());
+            let rest = &block.bytes[(replica.sent - block.start) as usize..];
+            let taken = &rest[..rest.len().min(remaining)];
             out.extend_from_slice(taken);
-            follower.sent += taken.len() as u64;
+            replica.sent += taken.len() as u64;
             if taken.len() < rest.len() {
                 return;
             }
@@ -471,19 +482,19 @@ impl Replica {
     }
 
     /// It lives: it has read something, or gives a sign while it loads its checkpoint.
-    pub fn lives(&self, now_ms: u64) {
-        if let Some(follower) = self.0.shared.state.lock().find(self.0.number) {
-            follower.heard_ms = now_ms;
+    pub fn mark_active(&self, now_ms: u64) {
+        if let Some(replica) = self.0.shared.state.lock().find(self.0.number) {
+            replica.last_active_ms = now_ms;
         }
     }
 
     /// It says how far it is. With the first word it says that it has read its checkpoint.
     pub fn acknowledge(&self, offset: u64, now_ms: u64) {
-        if let Some(follower) = self.0.shared.state.lock().find(self.0.number) {
-            follower.acknowledged = offset.min(follower.sent);
-            follower.heard_ms = now_ms;
-            if follower.stage == Stage::Loads {
-                follower.stage = Stage::Online;
+        if let Some(replica) = self.0.shared.state.lock().find(self.0.number) {
+            replica.acknowledged = offset.min(replica.sent);
+            replica.last_active_ms = now_ms;
+            if replica.stage == Stage::Loading {
+                replica.stage = Stage::Online;
             }
         }
     }
@@ -492,7 +503,7 @@ impl Replica {
 impl Drop for Handle {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.followers.retain(|one| one.number != self.number);
+        state.replicas.retain(|one| one.number != self.number);
     }
 }
 

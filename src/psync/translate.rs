@@ -6,7 +6,7 @@
 use memchr::memmem;
 
 use crate::keyspace::Propagated;
-use crate::rdb::{Dialect, Form, Loss, Receiver, read_value, seal, version_of, write_value};
+use crate::rdb::{Dialect, Loss, RdbFormat, Receiver, read_value, seal, version_of, write_value};
 use crate::resp::Token;
 use crate::value::EncodingLimits;
 
@@ -24,7 +24,7 @@ pub(super) fn translate(
     receiver: Receiver,
     lose: &mut dyn FnMut(Loss, &[u8]),
 ) -> Option<Vec<u8>> {
-    let drops_expiry = !receiver.holds_field_expiry();
+    let drops_expiry = !receiver.supports_field_expiry();
     let contains = |start| memmem::find(commands, start).is_some();
     if !(contains(RESTORE)
         || contains(Propagated::LOSSLESS)
@@ -104,7 +104,7 @@ fn restore(
     let mut out = Vec::new();
     if receiver.check(value.view(), &mut |loss| lose(loss, key)) {
         let mut payload = Vec::new();
-        write_value(value.view(), Form::For(receiver), &mut payload);
+        write_value(value.view(), RdbFormat::For(receiver), &mut payload);
         let version = version_of(&payload);
         seal(&mut payload, version);
         let words = [b"RESTORE", key, time, &payload, b"REPLACE", b"ABSTTL"];
@@ -131,7 +131,7 @@ mod tests {
         let commands = [&set[..], &expiry, &set].concat();
         let mut lost = Vec::new();
         let mut translated = |name: &str| {
-            let receiver = Receiver::named(name).unwrap();
+            let receiver = Receiver::from_name(name).unwrap();
             translate(&commands, receiver, &mut |loss, key| {
                 lost.push((loss, key.to_vec()));
             })

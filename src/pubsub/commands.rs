@@ -5,31 +5,31 @@
 //! - `PUBLISH` waits for the connection's earlier writes, since the message may announce them.
 
 use crate::acl::User;
-use crate::client::{Client, Flow, Request, answer};
+use crate::client::{Client, Flow, Request, reply_now};
 use crate::clock;
 use crate::glob::Pattern;
 use crate::limits::SUBSCRIBE_REPLAY_WAIT_MS;
 use crate::resp::{Error, Reply};
-use crate::session::{Listening, Role};
+use crate::session::{Role, SubscriptionUsage};
 
-use super::audience::{Query, Which};
-use super::awaited::Asker;
-use super::exchange::{PubSub, Reach};
-use super::listeners::Kind;
+use super::channel_counts::{NameFilter, Query};
+use super::exchange::{PubSub, PublishScope};
+use super::pending::Publisher;
+use super::subscriptions::Kind;
 
 impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
     pub fn publish_request(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if client.has_ordered() || !self.has_room() {
+        if client.has_ordered() || !self.has_capacity() {
             return Flow::Wait;
         }
-        let asker = || Asker::Client {
+        let publisher = || Publisher::Client {
             id,
             seq: client.await_remote(),
         };
-        match self.publish(spec, args, Reach::Cluster, Some(asker)) {
-            Some(heard) => answer(client, Ok(Reply::Int(heard as i64))),
+        match self.publish(spec, args, PublishScope::Cluster, Some(publisher)) {
+            Some(receivers) => reply_now(client, Ok(Reply::Int(receivers as i64))),
             // The reply follows when the other cores and nodes have counted.
             None => Flow::Continue,
         }
@@ -49,8 +49,8 @@ impl PubSub {
             return Ok(Flow::Wait);
         }
         for name in request.args.iter_from(1) {
-            if self.listeners.listen(request.id, kind, name)? {
-                note(client, kind, name, true);
+            if self.subscriptions.subscribe(request.id, kind, name)? {
+                update_usage(client, kind, name, true);
             }
             confirm(client, request, kind, Reply::bulk(name));
         }
@@ -64,13 +64,13 @@ impl PubSub {
         }
         let Request { id, args, .. } = request;
         let all = match args.len() {
-            1 => self.listeners.names(id, kind),
+            1 => self.subscriptions.names(id, kind),
             _ => Vec::new(),
         };
         let named = args.iter_from(1).chain(all.iter().map(|name| &**name));
         for name in named {
-            if self.listeners.leave(id, kind, name) {
-                note(client, kind, name, false);
+            if self.subscriptions.unsubscribe(id, kind, name) {
+                update_usage(client, kind, name, false);
             }
             confirm(client, request, kind, Reply::bulk(name));
         }
@@ -86,7 +86,7 @@ impl PubSub {
         if progress.knows_replay_end() {
             return false;
         }
-        let now_ms = clock::steady_ms();
+        let now_ms = clock::monotonic_ms();
         let since_ms = *client.first_subscribe_ms.get_or_insert(now_ms);
         let waits = now_ms - since_ms < SUBSCRIBE_REPLAY_WAIT_MS;
         if !waits {
@@ -104,7 +104,7 @@ impl PubSub {
     pub fn is_permitted(&self, id: u64, user: &User) -> bool {
         let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard];
         kinds.into_iter().all(|kind| {
-            self.listeners.names(id, kind).iter().all(|name| {
+            self.subscriptions.names(id, kind).iter().all(|name| {
                 let mut selectors = user.selectors().iter();
                 selectors.any(|one| one.may_use_channel(name, kind == Kind::Pattern))
             })
@@ -124,8 +124,8 @@ impl Query {
             "pubsub|shardchannels" | "pubsub|shardnumsub" => Kind::Shard,
             _ => Kind::Channel,
         };
-        let which = if name.ends_with("numsub") {
-            Which::Named(args.iter_from(2).map(<[u8]>::to_vec).collect())
+        let filter = if name.ends_with("numsub") {
+            NameFilter::Named(args.iter_from(2).map(<[u8]>::to_vec).collect())
         } else if args.len() > 3 {
             let name = String::from_utf8_lossy(args.get(1));
             return Err(Error::new(format!(
@@ -133,45 +133,45 @@ impl Query {
             )));
         } else if let Some(pattern) = args.at(2) {
             Pattern::new(pattern, false)?;
-            Which::Matching(pattern.to_vec())
+            NameFilter::Matching(pattern.to_vec())
         } else {
-            Which::All
+            NameFilter::All
         };
-        Ok(Query { kind, which })
+        Ok(Query { kind, filter })
     }
 }
 
 /// Counts one name more or less that a connection listens to.
-fn note(client: &mut Client, kind: Kind, name: &[u8], more: bool) {
+fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
     let session = &mut client.session;
-    let listening = &mut session.listening;
+    let usage = &mut session.subscriptions;
     let count = match kind {
-        Kind::Channel => &mut listening.channels,
-        Kind::Pattern => &mut listening.patterns,
-        Kind::Shard => &mut listening.shard_channels,
+        Kind::Channel => &mut usage.channels,
+        Kind::Pattern => &mut usage.patterns,
+        Kind::Shard => &mut usage.shard_channels,
     };
-    if more {
+    if is_added {
         *count += 1;
-        listening.bytes += Listening::bytes_of(name);
+        usage.bytes += SubscriptionUsage::bytes_of(name);
     } else {
         *count -= 1;
-        listening.bytes -= Listening::bytes_of(name);
+        usage.bytes -= SubscriptionUsage::bytes_of(name);
     }
     if !matches!(session.role, Role::Monitor | Role::Replica) {
-        session.role = match listening.is_any() {
-            true => Role::Listener,
-            false => Role::Requests,
+        session.role = match usage.is_any() {
+            true => Role::Subscriber,
+            false => Role::Normal,
         };
     }
-    client.is_followed = true;
+    client.needs_cleanup = true;
 }
 
 /// Tells a connection what it listens to, and how many names there are now.
 fn confirm(client: &mut Client, request: Request<'_>, kind: Kind, name: Reply<'_>) {
-    let listening = &client.session.listening;
+    let usage = &client.session.subscriptions;
     let count = match kind {
-        Kind::Shard => listening.shard_channels,
-        _ => listening.channels + listening.patterns,
+        Kind::Shard => usage.shard_channels,
+        _ => usage.channels + usage.patterns,
     };
     let command = Reply::bulk(request.spec.name.as_bytes());
     client.confirm(&Reply::Push(vec![command, name, Reply::count(count)]));

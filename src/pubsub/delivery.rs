@@ -7,13 +7,13 @@ use crate::metrics::Counters;
 use crate::resp::encode_int;
 use crate::rt::mesh::Outbox;
 
-use super::audience::Query;
-use super::awaited::{Asker, PeersBatch};
+use super::channel_counts::Query;
 use super::exchange::{PubSub, take};
 use super::gap::Gap;
+use super::pending::{PeerBatch, Publisher};
 use super::progress::Age;
-use super::published::{Heard, Published};
-use super::relay::PeerAnswer;
+use super::published::{PublishAck, Published};
+use super::relay::PeerResponder;
 
 /// Pub/sub traffic between two cores.
 pub enum Message {
@@ -22,7 +22,7 @@ pub enum Message {
     /// To the Raft core: messages for the other nodes.
     ForPeers(Box<Published>),
     /// How many subscribers got what the receiver published.
-    Heard(Box<Heard>),
+    Ack(Box<PublishAck>),
     /// Messages were dropped after those that the sender has sent so far.
     Gap(Arc<Gap>),
 }
@@ -38,16 +38,19 @@ impl PubSub {
     ) {
         match message {
             Message::Published(published) => {
-                out.send(from, Message::Heard(self.take(&published).into()));
+                out.send(
+                    from,
+                    Message::Ack(self.receive_from_core(&published).into()),
+                );
             }
             Message::ForPeers(published) => self.relay(from, *published, out),
-            Message::Heard(heard) => self.heard(&heard, |asker, count| match asker {
-                Asker::Client { id, seq } => {
+            Message::Ack(ack) => self.on_ack(&ack, |publisher, count| match publisher {
+                Publisher::Client { id, seq } => {
                     if let Some(client) = clients.client(id) {
                         client.complete(seq, false, &mut |out| encode_int(count as i64, out));
                     }
                 }
-                Asker::Peer { batch, place } => batch.heard(place, count),
+                Publisher::Peer { batch, index } => batch.set_count(index, count),
             }),
             Message::Gap(gap) => self.close_gap(&gap),
         }
@@ -59,12 +62,12 @@ impl PubSub {
             return relay.publish(core, published);
         }
         let numbers = published.numbers.iter().filter(|number| **number > 0);
-        let heard = Heard {
+        let ack = PublishAck {
             counts: numbers.map(|number| (*number, 0)).collect(),
             peer_bytes: published.commands.len(),
-            ..Heard::default()
+            ..PublishAck::default()
         };
-        out.send(core, Message::Heard(heard.into()));
+        out.send(core, Message::Ack(ack.into()));
     }
 
     /// Raft core: handles what other nodes have sent, if anything. Returns their `PUBSUB` queries, which need the
@@ -73,26 +76,26 @@ impl PubSub {
     pub fn receive_from_peers(
         &mut self,
         out: &mut impl Outbox<Message>,
-    ) -> Option<Vec<(Query, PeerAnswer)>> {
+    ) -> Option<Vec<(Query, PeerResponder)>> {
         let inbox = self
             .relay
             .as_ref()
-            .filter(|relay| relay.has_mail())?
+            .filter(|relay| relay.has_work())?
             .take_inbox();
-        for (core, heard) in inbox.outcomes.heard {
-            out.send(core, Message::Heard(heard.into()));
+        for (core, ack) in inbox.outcomes.acks {
+            out.send(core, Message::Ack(ack.into()));
         }
         self.dropped += inbox.outcomes.dropped;
         for gap in inbox.gaps {
             self.announce_gap(gap, out);
         }
-        for (commands, answer) in inbox.published {
+        for (commands, response) in inbox.published {
             // A truncated batch is not answered: its sender speaks another protocol.
-            if let Some(messages) = PeersBatch::messages_in(&commands) {
-                self.take_peers(&commands, &PeersBatch::new(messages, answer));
+            if let Some(messages) = PeerBatch::messages_in(&commands) {
+                self.receive_peer_batch(&commands, &PeerBatch::new(messages, response));
             }
         }
-        Some(inbox.asked)
+        Some(inbox.queries)
     }
 
     /// Sends what this iteration published for the other nodes.
@@ -121,7 +124,7 @@ impl PubSub {
     /// A snapshot has replaced the entries up to `index`: what they published is lost on this node.
     pub fn skipped(&mut self, index: u64, out: &mut impl Outbox<Message>) {
         if self.progress.age(index, u64::MAX) != Age::Replayed {
-            self.announce_gap(Gap::everywhere(), out);
+            self.announce_gap(Gap::all_channels(), out);
         }
     }
 
@@ -140,7 +143,7 @@ impl PubSub {
 
     /// Queues encoded output for connections of this core, in order with their messages.
     pub fn push_encoded(&mut self, bytes: &[u8], ids: impl Iterator<Item = u64>) {
-        self.pushes.add_written(bytes, ids);
+        self.pushes.add_encoded(bytes, ids);
     }
 
     /// Writes queued messages to this core's connections. Returns whether there were any.
@@ -151,17 +154,17 @@ impl PubSub {
             return false;
         }
         self.pushes.each(|id, message| {
-            if let Some(client) = clients.listener(id, message.len()) {
+            if let Some(client) = clients.push_target(id, message.len()) {
                 client.push(message);
             }
         });
         self.pushes.clear();
-        let missing = std::mem::take(&mut self.to_disconnect);
-        if !missing.is_empty() {
-            let count = missing.len();
+        let affected = std::mem::take(&mut self.to_disconnect);
+        if !affected.is_empty() {
+            let count = affected.len();
             tracing::warn!("disconnected {count} subscribers that have missed pub/sub messages");
             counters.subscribers_disconnected += count as u64;
-            missing.into_iter().for_each(|id| clients.kill(id));
+            affected.into_iter().for_each(|id| clients.kill(id));
         }
         true
     }

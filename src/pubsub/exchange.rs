@@ -3,27 +3,27 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use crate::command::census::Detector;
+use crate::command::subscriber_counts::Detector;
 use crate::command::{Fanout, SPUBLISH, Spec};
 use crate::layout::Layout;
-use crate::limits::{FORGOTTEN_PER_TURN_MAX, PUBLISHED_BYTES_MAX};
+use crate::limits::{CLEANUP_PER_ITERATION_MAX, PUBLISHED_BYTES_MAX};
 use crate::resp::Args;
 use crate::slot::slot_of;
 
-use super::audience::{Audience, Listened, Query};
-use super::awaited::{Asker, Awaited, PeersBatch};
+use super::channel_counts::{ChannelCounts, Query, SubscriptionStats};
 use super::gap::Gap;
-use super::listeners::Listeners;
 use super::notifications::Notifications;
+use super::pending::{PeerBatch, PendingPublishes, Publisher};
 use super::progress::{Age, Progress};
-use super::published::{Heard, Published, each_command};
+use super::published::{PublishAck, Published, each_command};
 use super::pushes::Pushes;
 use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;
+use super::subscriptions::Subscriptions;
 
 /// How far a message goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum PublishScope {
     Cluster,
     /// To the listeners of this node.
     Node,
@@ -54,7 +54,7 @@ pub struct PubSub {
     pub(super) notifications: Notifications,
     /// Which scripts of the catalog publish.
     pub(super) detector: Detector,
-    pub(super) listeners: Listeners,
+    pub(super) subscriptions: Subscriptions,
     /// For connections of this core; written once a turn.
     pub(super) pushes: Pushes,
     /// For each other core.
@@ -63,9 +63,9 @@ pub struct PubSub {
     for_peers: Published,
     /// For the witnesses among them: what scripts of this node's clients have published.
     witnesses: Published,
-    awaited: Awaited,
+    pending: PendingPublishes,
     /// Bytes that other cores have not answered for, and those that other nodes have not taken.
-    under_way_bytes: usize,
+    in_flight_bytes: usize,
     peer_bytes: usize,
     /// There are other nodes.
     has_peers: bool,
@@ -96,13 +96,13 @@ impl PubSub {
             relay,
             notifications: Notifications::default(),
             detector: Detector::default(),
-            listeners: Listeners::new(core, filter),
+            subscriptions: Subscriptions::new(core, filter),
             pushes: Pushes::default(),
             cores: (0..layout.cores).map(|_| Published::default()).collect(),
             for_peers: Published::default(),
             witnesses: Published::default(),
-            awaited: Awaited::default(),
-            under_way_bytes: 0,
+            pending: PendingPublishes::default(),
+            in_flight_bytes: 0,
             peer_bytes: 0,
             has_peers: false,
             progress,
@@ -122,19 +122,19 @@ impl PubSub {
 
     /// Whether connections may publish: what is on its way is within its bound.
     #[inline]
-    pub(super) fn has_room(&self) -> bool {
-        self.has_room_on_node() && self.peer_bytes < PUBLISHED_BYTES_MAX
+    pub(super) fn has_capacity(&self) -> bool {
+        self.has_local_capacity() && self.peer_bytes < PUBLISHED_BYTES_MAX
     }
 
     /// The same for messages that stay on this node. None may overtake a gap.
     #[inline]
-    fn has_room_on_node(&self) -> bool {
-        self.under_way_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
+    fn has_local_capacity(&self) -> bool {
+        self.in_flight_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
     }
 
     /// What is published from now on comes from the entry with this index and time stamp, or from none.
     #[inline]
-    pub fn applies(&mut self, entry: Option<(u64, u64)>) {
+    pub fn set_entry(&mut self, entry: Option<(u64, u64)>) {
         (self.age, self.index) = match entry {
             Some((index, stamp_ms)) => (self.progress.age(index, stamp_ms), index),
             None => (Age::Live, 0),
@@ -147,77 +147,79 @@ impl PubSub {
     }
 
     /// Connection `id` is gone, or listens to nothing any more.
-    pub fn forget(&mut self, id: u64) {
-        self.listeners.forget(id);
+    pub fn remove_client(&mut self, id: u64) {
+        self.subscriptions.remove_client(id);
     }
 
     /// A connection that stays listens to nothing from here on.
-    pub fn leave_all(&mut self, id: u64) {
-        self.listeners.forget(id);
-        self.listeners.clear_up(usize::MAX);
+    pub fn unsubscribe_all(&mut self, id: u64) {
+        self.subscriptions.remove_client(id);
+        self.subscriptions.clean_up(usize::MAX);
     }
 
     /// Takes out what gone connections listened to, a part each turn. Answers whether there is more.
-    pub fn clear_up(&mut self) -> bool {
-        self.listeners.clear_up(FORGOTTEN_PER_TURN_MAX)
+    pub fn clean_up(&mut self) -> bool {
+        self.subscriptions.clean_up(CLEANUP_PER_ITERATION_MAX)
     }
 
     /// Whether the next turn has something to write, or to take out.
     pub fn has_work(&self) -> bool {
-        !self.pushes.is_empty() || !self.to_disconnect.is_empty() || self.listeners.has_gone()
+        !self.pushes.is_empty()
+            || !self.to_disconnect.is_empty()
+            || self.subscriptions.needs_cleanup()
     }
 
     /// Names that are listened to on this core.
-    pub fn audience(&self, query: &Query) -> Audience {
-        self.listeners.audience(query)
+    pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
+        self.subscriptions.channel_counts(query)
     }
 
     /// How much is listened to on this core.
-    pub fn listened(&self) -> Listened {
-        self.listeners.listened()
+    pub fn stats(&self) -> SubscriptionStats {
+        self.subscriptions.stats()
     }
 
     /// Publishes a `PUBLISH` or `SPUBLISH`. Answers how many hear it where that is known at once; else
-    /// `asker` makes who is told, where somebody is to be, and [`PubSub::heard`] says it.
+    /// `publisher` makes who is told, where somebody is to be, and [`PubSub::on_ack`] says it.
     #[inline]
     pub(super) fn publish(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
-        reach: Reach,
-        asker: Option<impl FnOnce() -> Asker>,
+        scope: PublishScope,
+        publisher: Option<impl FnOnce() -> Publisher>,
     ) -> Option<u64> {
-        let number = match asker {
-            Some(_) => self.awaited.next(),
+        let number = match publisher {
+            Some(_) => self.pending.next(),
             None => 0,
         };
         let parts = (spec.id == SPUBLISH, args.get(1), args.get(2));
-        let (heard, missing) = self.spread(parts, reach, |published| {
+        let (receivers, missing) = self.fan_out(parts, scope, |published| {
             published.add(number, spec, args);
         });
-        match asker {
-            Some(asker) if missing > 0 => {
-                self.awaited.begin(asker(), heard, missing);
+        match publisher {
+            Some(publisher) if missing > 0 => {
+                self.pending.register(publisher(), receivers, missing);
                 None
             }
-            _ => Some(heard),
+            _ => Some(receivers),
         }
     }
 
     /// Publishes something of the node's own, to this node's listeners.
-    pub fn tell(&mut self, channel: &[u8], message: &[u8]) {
-        self.spread_or_drop((false, channel, message), |published| {
-            published.add_own(channel, message);
+    pub fn publish_local(&mut self, channel: &[u8], message: &[u8]) {
+        self.fan_out_or_drop((false, channel, message), |published| {
+            published.add_internal(channel, message);
         });
     }
 
     /// Publishes the `PUBLISH` or `SPUBLISH` of a script, or of a server that is followed.
     pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
         let add = |published: &mut Published| published.add(0, spec, args);
-        self.spread_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
+        self.fan_out_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
         if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.index {
             self.script_index = self.index;
-            self.progress.note_published(self.index);
+            self.progress.record_published(self.index);
         }
         let is_for_peers = fanout != Fanout::Replica { is_origin: false };
         if !self.has_peers || !is_for_peers {
@@ -237,11 +239,13 @@ impl PubSub {
         }
     }
 
-    /// As [`PubSub::spread`] on this node, for a publisher that cannot wait for room.
-    fn spread_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
+    /// As [`PubSub::fan_out`] on this node, for a publisher that cannot wait for room.
+    fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
         match self.age {
             Age::Replayed => {}
-            Age::Live if self.has_room_on_node() => drop(self.spread(parts, Reach::Node, add)),
+            Age::Live if self.has_local_capacity() => {
+                self.fan_out(parts, PublishScope::Node, add);
+            }
             Age::Live | Age::Uncertain => self.drop_message(parts.0, parts.1),
         }
     }
@@ -249,34 +253,34 @@ impl PubSub {
     #[cold]
     fn drop_message(&mut self, is_shard: bool, channel: &[u8]) {
         let mut missing = Vec::new();
-        self.listeners
+        self.subscriptions
             .each(is_shard, channel, |_, ids| missing.extend(ids));
-        let (filter, slot) = (self.listeners.filter(), slot_of(channel));
-        let is_heard = |core| core != self.core && filter.hears(core, slot, is_shard);
-        let is_heard_elsewhere = (0..self.cores.len()).any(is_heard);
-        if is_heard_elsewhere {
+        let (filter, slot) = (self.subscriptions.filter(), slot_of(channel));
+        let is_subscribed = |core| core != self.core && filter.may_match(core, slot, is_shard);
+        let has_remote_subscribers = (0..self.cores.len()).any(is_subscribed);
+        if has_remote_subscribers {
             let now = Instant::now();
             let gap = self.gap.get_or_insert_with(|| Gap::new(now));
             gap.add(is_shard, channel, now);
         }
-        self.dropped += u64::from(is_heard_elsewhere || !missing.is_empty());
+        self.dropped += u64::from(has_remote_subscribers || !missing.is_empty());
         self.disconnect(missing);
     }
 
     /// Has this core's subscribers disconnected that have missed a message of `gap`.
     pub(super) fn close_gap(&mut self, gap: &Gap) {
-        self.disconnect(self.listeners.affected_by(gap));
+        self.disconnect(self.subscriptions.affected_by(gap));
     }
 
     fn disconnect(&mut self, ids: impl IntoIterator<Item = u64>) {
         for id in ids {
-            if self.listeners.is_listening(id) {
-                self.listeners.forget(id);
+            if self.subscriptions.is_subscribed(id) {
+                self.subscriptions.remove_client(id);
                 self.to_disconnect.push(id);
             }
         }
         if !self.to_disconnect.is_empty() {
-            self.listeners.clear_up(usize::MAX);
+            self.subscriptions.clean_up(usize::MAX);
         }
     }
 
@@ -285,43 +289,44 @@ impl PubSub {
     pub fn flushed(&mut self) {
         if self.script_index != 0 {
             self.progress
-                .note_delivered(std::mem::take(&mut self.script_index));
+                .record_delivered(std::mem::take(&mut self.script_index));
         }
     }
 
     /// Takes a message, to a shard channel or another one, to who may listen to it: to connections of this
     /// core at once, elsewhere by `add`. Answers how many hear it here, and how many others were told.
     #[inline]
-    fn spread(
+    fn fan_out(
         &mut self,
         (is_shard, channel, message): (bool, &[u8], &[u8]),
-        reach: Reach,
+        scope: PublishScope,
         add: impl Fn(&mut Published),
     ) -> (u64, usize) {
-        let heard = self.write(is_shard, channel, message);
+        let receivers = self.write(is_shard, channel, message);
         let mut others = 0;
         if self.cores.len() > 1 {
             let slot = slot_of(channel);
             for core in 0..self.cores.len() {
-                if core != self.core && self.listeners.filter().hears(core, slot, is_shard) {
-                    self.under_way_bytes += added_bytes(&mut self.cores[core], &add);
+                if core != self.core && self.subscriptions.filter().may_match(core, slot, is_shard)
+                {
+                    self.in_flight_bytes += added_bytes(&mut self.cores[core], &add);
                     others += 1;
                 }
             }
         }
-        if self.has_peers && reach == Reach::Cluster {
+        if self.has_peers && scope == PublishScope::Cluster {
             self.peer_bytes += added_bytes(&mut self.for_peers, &add);
             others += 1;
         }
-        (heard, others)
+        (receivers, others)
     }
 
     /// Notes a message for this core's listeners. Answers how many there are.
     #[inline]
     fn write(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
-        let (pushes, mut heard) = (&mut self.pushes, 0);
-        self.listeners.each(is_shard, channel, |pattern, ids| {
-            heard += ids.len() as u64;
+        let (pushes, mut receivers) = (&mut self.pushes, 0);
+        self.subscriptions.each(is_shard, channel, |pattern, ids| {
+            receivers += ids.len() as u64;
             let ids = ids.iter().copied();
             match pattern {
                 Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
@@ -329,47 +334,47 @@ impl PubSub {
                 None => pushes.add(&[b"message", channel, message], ids),
             }
         });
-        heard
+        receivers
     }
 
     /// Takes what another core of this node published. Answers how many here hear it.
-    pub(super) fn take(&mut self, published: &Published) -> Heard {
-        let mut heard = Heard {
+    pub(super) fn receive_from_core(&mut self, published: &Published) -> PublishAck {
+        let mut ack = PublishAck {
             bytes: published.commands.len(),
-            ..Heard::default()
+            ..PublishAck::default()
         };
         let mut numbers = published.numbers.iter();
         each_command(&published.commands, |spec, args| {
             let count = self.write(spec.id == SPUBLISH, args.get(1), args.get(2));
             if let Some(number @ 1..) = numbers.next() {
-                heard.counts.push((*number, count));
+                ack.counts.push((*number, count));
             }
         });
-        heard
+        ack
     }
 
     /// Takes what another node published, for all cores.
-    pub(super) fn take_peers(&mut self, commands: &[u8], batch: &Rc<PeersBatch>) {
-        let mut place = 0;
+    pub(super) fn receive_peer_batch(&mut self, commands: &[u8], batch: &Rc<PeerBatch>) {
+        let mut index = 0;
         each_command(commands, |spec, args| {
-            let asker = || Asker::Peer {
+            let publisher = || Publisher::Peer {
                 batch: batch.clone(),
-                place,
+                index,
             };
-            if let Some(heard) = self.publish(spec, args, Reach::Node, Some(asker)) {
-                batch.heard(place, heard);
+            if let Some(receivers) = self.publish(spec, args, PublishScope::Node, Some(publisher)) {
+                batch.set_count(index, receivers);
             }
-            place += 1;
+            index += 1;
         });
     }
 
-    /// Another core, or the other nodes, have counted. Calls `known` with each asker that can be told.
-    pub(super) fn heard(&mut self, heard: &Heard, mut known: impl FnMut(Asker, u64)) {
-        self.under_way_bytes = self.under_way_bytes.saturating_sub(heard.bytes);
-        self.peer_bytes = self.peer_bytes.saturating_sub(heard.peer_bytes);
-        for (number, count) in &heard.counts {
-            if let Some((asker, count)) = self.awaited.heard(*number, *count) {
-                known(asker, count);
+    /// Another core, or the other nodes, have counted. Calls `on_complete` with each asker that can be told.
+    pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.bytes);
+        self.peer_bytes = self.peer_bytes.saturating_sub(ack.peer_bytes);
+        for (number, count) in &ack.counts {
+            if let Some((publisher, count)) = self.pending.add_count(*number, *count) {
+                on_complete(publisher, count);
             }
         }
     }

@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut};
 use crate::command::SPUBLISH;
 use crate::limits::GAP_BYTES_MAX;
 
-use super::audience::{put_name, take_name};
+use super::channel_counts::{put_name, take_name};
 use super::published::{Published, each_command};
 
 /// The channels on which messages were dropped.
@@ -39,7 +39,7 @@ impl Gap {
     }
 
     /// Of all channels, up to now.
-    pub fn everywhere() -> Gap {
+    pub fn all_channels() -> Gap {
         Gap {
             channels: None,
             ..Gap::new(Instant::now())
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_reads_back_and_too_many_channels_become_all() {
+    fn gap_round_trips_and_overflows_to_all_channels() {
         let at = Instant::now();
         let mut gap = Gap::new(at);
         gap.add(false, b"a", at);

@@ -16,27 +16,27 @@
 //! Not done here: output buffer limits (`server`). Nodes do not exchange subscriptions: every message goes to all of
 //! them, at less than the cost of a write. To skip a node, each `SUBSCRIBE` would have to wait for all others.
 
-mod audience;
-mod awaited;
-mod census;
+mod channel_counts;
 mod commands;
 mod delivery;
 mod exchange;
 mod gap;
-mod listeners;
 mod notifications;
 mod patterns;
 mod peer_queue;
+mod pending;
 mod progress;
 mod published;
 mod pushes;
 mod relay;
+mod script_counts;
 mod subscriber_filter;
+mod subscriptions;
 
-pub use audience::{Audience, Listened, Query};
-pub use census::Scripts;
+pub use channel_counts::{ChannelCounts, Query, SubscriptionStats};
 pub use delivery::Message;
 pub use exchange::{PubSub, Shared};
-pub use listeners::Kind;
 pub use notifications::each_change;
-pub use relay::{AFTER_SCRIPT, AUDIENCE, GAP, PUBLISHED, PeerAnswer, Relay};
+pub use relay::{AFTER_SCRIPT, CHANNEL_COUNTS, GAP, PUBLISHED, PeerResponder, Relay};
+pub use script_counts::Scripts;
+pub use subscriptions::Kind;

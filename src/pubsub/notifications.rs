@@ -18,18 +18,18 @@ use super::PubSub;
 /// What is wanted of the outlet in any case: what is counted.
 const COUNTED: Events = Events::of(&[Event::Expired, Event::Evicted]);
 
-const TOLD: Events = Events::of(&[
+const NOTIFIED: Events = Events::of(&[
     Event::Created,
     Event::Written,
     Event::ExpirySet,
-    Event::ExpiryTaken,
-    Event::Besides(""),
+    Event::ExpiryRemoved,
+    Event::Secondary(""),
     Event::Removed,
     Event::Expired,
     Event::Evicted,
 ]);
 
-const TOLD_AND_MISSED: Events = TOLD.with(Event::Missed);
+const NOTIFIED_WITH_MISSES: Events = NOTIFIED.with(Event::Missed);
 
 /// What Redis calls a command's own event, where that is not the command's name.
 const NAMES: &[(&str, &str)] = &[
@@ -120,7 +120,7 @@ const SILENT: &[&str] = &[
 #[derive(Debug, Default)]
 pub(super) struct Notifications {
     classes: KeyspaceEvents,
-    asked: Events,
+    events: Events,
     is_on: bool,
 }
 
@@ -128,14 +128,14 @@ impl Notifications {
     /// Tells of these classes.
     pub fn new(classes: KeyspaceEvents) -> Notifications {
         let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
-        let asked = match (is_on, classes.has(EventClass::Miss)) {
+        let events = match (is_on, classes.has(EventClass::Miss)) {
             (false, _) => COUNTED,
-            (true, false) => TOLD,
-            (true, true) => TOLD_AND_MISSED,
+            (true, false) => NOTIFIED,
+            (true, true) => NOTIFIED_WITH_MISSES,
         };
         Notifications {
             classes,
-            asked,
+            events,
             is_on,
         }
     }
@@ -150,7 +150,7 @@ impl PubSub {
     /// The keyspace events that commands have to report.
     #[inline]
     pub fn events(&self) -> Events {
-        self.notifications.asked
+        self.notifications.events
     }
 
     /// Whether `notify-keyspace-events` is on.
@@ -161,13 +161,13 @@ impl PubSub {
 
     /// Whether they are on, and a connection of this core may receive them.
     pub fn has_notified_subscribers(&self) -> bool {
-        self.notifications.is_on && self.listeners.notified > 0
+        self.notifications.is_on && self.subscriptions.notified > 0
     }
 
     /// Notifies this node's subscribers of what a command changed.
     pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
         if self.notifications.is_on {
-            for (class, name, db, key) in named(spec, args, changes) {
+            for (class, name, db, key) in redis_events(spec, args, changes) {
                 self.notify_one(class, name, db, &key.as_bytes());
             }
         }
@@ -188,17 +188,17 @@ impl PubSub {
         if classes.has(EventClass::Keyspace) {
             let mut channel = format!("__keyspace@{db}__:").into_bytes();
             channel.extend_from_slice(key);
-            self.tell(&channel, name.as_bytes());
+            self.publish_local(&channel, name.as_bytes());
         }
         if classes.has(EventClass::Keyevent) {
             let channel = format!("__keyevent@{db}__:{name}");
-            self.tell(channel.as_bytes(), key);
+            self.publish_local(channel.as_bytes(), key);
         }
     }
 }
 
 /// An event as Redis has it: its class, its name, the database, the key.
-type Named<'c> = (EventClass, &'static str, u8, &'c Text);
+type RedisEvent<'c> = (EventClass, &'static str, u8, &'c Text);
 
 /// Calls `each` with what the change feed tells of what a command changed: the event's name, the database, and the
 /// key, `None` for all of them. Events that tell no change are left out; a change of which Redis tells nothing has
@@ -209,21 +209,22 @@ pub fn each_change(
     changes: &[Change],
     mut each: impl FnMut(&str, u8, Option<&[u8]>),
 ) {
-    let events = named(spec, args, changes);
-    let told = |event: &&Named<'_>| !matches!(event.0, EventClass::New | EventClass::Miss);
-    for (_, name, db, key) in events.iter().filter(told) {
+    let events = redis_events(spec, args, changes);
+    let is_change =
+        |event: &&RedisEvent<'_>| !matches!(event.0, EventClass::New | EventClass::Miss);
+    for (_, name, db, key) in events.iter().filter(is_change) {
         each(name, *db, Some(&key.as_bytes()));
     }
     // Of all other commands, each change has an event.
     let is_silent = SILENT.contains(&spec.name);
     let silent = events.iter().filter(|_| is_silent);
-    let told: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
+    let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
     for change in changes {
         match change.event {
             Event::Flushed => each("flushdb", change.db, None),
             Event::Swapped => each("swapdb", change.db, None),
             Event::Missed => {}
-            _ if !is_silent || told.contains(&(change.db, change.key.as_bytes())) => {}
+            _ if !is_silent || is_change.contains(&(change.db, change.key.as_bytes())) => {}
             _ => {
                 each(spec.name, change.db, Some(&change.key.as_bytes()));
             }
@@ -232,35 +233,35 @@ pub fn each_change(
 }
 
 /// What a command changed, in Redis' events.
-fn named<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c>> {
+fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<RedisEvent<'c>> {
     match spec.name {
-        "move" => return of_moved_key(changes, "move_from", "move_to"),
-        "rename" | "renamenx" => return of_moved_key(changes, "rename_from", "rename_to"),
+        "move" => return key_move_events(changes, "move_from", "move_to"),
+        "rename" | "renamenx" => return key_move_events(changes, "rename_from", "rename_to"),
         "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
-            return of_moved_element(spec, args, changes);
+            return list_move_events(spec, args, changes);
         }
         _ => {}
     }
-    let mut events: Vec<Named<'c>> = Vec::new();
+    let mut events: Vec<RedisEvent<'c>> = Vec::new();
     let (class, name) = (class_of(spec), name_of(spec, args));
     let sets_expiry = EXPIRING.contains(&spec.name) && !keeps_ttl(spec, args);
     for change in changes {
-        let is_told = events
+        let is_reported = events
             .last()
             .is_some_and(|last| (last.1, last.3) == (name, &change.key));
         let mut add = |class, name| events.push((class, name, change.db, &change.key));
         match change.event {
             Event::Written if SILENT.contains(&spec.name) => {}
-            Event::Besides("hexpired") => add(EventClass::Hash, "hexpired"),
-            Event::Besides(name) => add(class, name),
+            Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
+            Event::Secondary(name) => add(class, name),
             Event::Created | Event::Written => {
                 // These two put another key in the place of one that is there.
                 let is_new = matches!(spec.name, "copy" | "restore");
                 if is_new || change.event == Event::Created {
                     add(EventClass::New, "new");
                 }
-                let is_taken = spec.name == "smove" && is_at(change, args, 1);
-                add(class, if is_taken { "srem" } else { name });
+                let is_source = spec.name == "smove" && is_at(change, args, 1);
+                add(class, if is_source { "srem" } else { name });
             }
             Event::ExpirySet if !sets_expiry => {}
             // Redis reports the expiry of each key before its value here.
@@ -269,21 +270,21 @@ fn named<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c
                 events.insert(events.len().saturating_sub(1), expire);
             }
             Event::ExpirySet => add(EventClass::Generic, "expire"),
-            Event::ExpiryTaken => add(EventClass::Generic, "persist"),
+            Event::ExpiryRemoved => add(EventClass::Generic, "persist"),
             Event::Removed => {
-                if EMPTYING.contains(&spec.name) && !is_told {
+                if EMPTYING.contains(&spec.name) && !is_reported {
                     add(class, name);
                 }
                 add(EventClass::Generic, "del");
             }
-            _ => events.extend(of_node(change)),
+            _ => events.extend(common_event(change)),
         }
     }
     events
 }
 
 /// Events that are called the same whatever the command is.
-fn of_node(change: &Change) -> Option<Named<'_>> {
+fn common_event(change: &Change) -> Option<RedisEvent<'_>> {
     let (class, name) = match change.event {
         Event::Expired => (EventClass::Expired, "expired"),
         Event::Evicted => (EventClass::Evicted, "evicted"),
@@ -303,14 +304,18 @@ fn has(args: Args<'_>, word: &str) -> bool {
 }
 
 /// Of a key that has another name, or another database: it is new there before it is gone here.
-fn of_moved_key<'c>(changes: &'c [Change], from: &'static str, to: &'static str) -> Vec<Named<'c>> {
+fn key_move_events<'c>(
+    changes: &'c [Change],
+    from: &'static str,
+    to: &'static str,
+) -> Vec<RedisEvent<'c>> {
     let generic = |name, change: &'c Change| (EventClass::Generic, name, change.db, &change.key);
     let arrived = changes
         .iter()
         .find(|change| matches!(change.event, Event::Created | Event::Written));
     let left = changes.iter().find(|change| change.event == Event::Removed);
     let new = arrived.map(|change| (EventClass::New, "new", change.db, &change.key));
-    let others = changes.iter().filter_map(of_node).chain(new);
+    let others = changes.iter().filter_map(common_event).chain(new);
     others
         .chain(left.map(|change| generic(from, change)))
         .chain(arrived.map(|change| generic(to, change)))
@@ -318,7 +323,7 @@ fn of_moved_key<'c>(changes: &'c [Change], from: &'static str, to: &'static str)
 }
 
 /// Of an element that goes from one list to another: it arrives before it leaves.
-fn of_moved_element<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<Named<'c>> {
+fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<RedisEvent<'c>> {
     let (pop, push) = match spec.name.ends_with("rpoplpush") {
         true => ("rpop", "lpush"),
         false => (
@@ -326,7 +331,7 @@ fn of_moved_element<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> V
             if args.is(4, "left") { "lpush" } else { "rpush" },
         ),
     };
-    let mut events: Vec<Named<'c>> = changes.iter().filter_map(of_node).collect();
+    let mut events: Vec<RedisEvent<'c>> = changes.iter().filter_map(common_event).collect();
     let is_filled = |change: &&Change| matches!(change.event, Event::Created | Event::Written);
     for (at, name) in [(2, push), (1, pop)] {
         let mut filled = changes.iter().filter(is_filled);

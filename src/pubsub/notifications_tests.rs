@@ -6,17 +6,18 @@ use crate::clock::now_ms;
 use crate::command::golden::Scene;
 use crate::command::golden::fuzz::rounds;
 use crate::command::golden::grammar::{
-    COLLECTIONS, GROUPS, LATER, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, with_args,
+    COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, SORTS, STREAMS, STRINGS,
+    generate, with_args,
 };
-use crate::command::golden::later::REDIS_8;
+use crate::command::golden::newer_commands::REDIS_8;
 use crate::command::golden::redis::{Connection, Redis};
-use crate::command::golden::streams::{REFERENCES, WINDOWS};
+use crate::command::golden::streams::{IDEMPOTENCY, REFERENCES};
 use crate::command::{Rng, resolve};
 
 use super::*;
 
 /// Commands that the grammar leaves out, since their replies say little or differ from day to day.
-const REST: &[&str] = &[
+const OTHER_WRITES: &[&str] = &[
     "PSETEX k t v",
     "SETEX k 100 v",
     "EXPIRE k 100",
@@ -49,10 +50,10 @@ const REST: &[&str] = &[
 ];
 
 /// What a connection that listens to events was told until the marker came.
-fn told(listener: &mut Connection) -> Vec<String> {
+fn received_events(subscriber: &mut Connection) -> Vec<String> {
     let mut events = Vec::new();
     loop {
-        let message = String::from_utf8_lossy(&listener.reply()).into_owned();
+        let message = String::from_utf8_lossy(&subscriber.reply()).into_owned();
         let parts: Vec<&str> = message.split("\r\n").collect();
         match parts[..] {
             [_, _, "message", ..] => return events,
@@ -70,22 +71,22 @@ fn told(listener: &mut Connection) -> Vec<String> {
 }
 
 /// The same here.
-fn named_here(scene: &Scene, words: &[String]) -> Vec<String> {
+fn our_events(scene: &Scene, words: &[String]) -> Vec<String> {
     with_args(words, |args| {
         let Ok(spec) = resolve(args) else {
             return Vec::new();
         };
-        let events = named(spec, args, &scene.changes).into_iter();
+        let events = redis_events(spec, args, &scene.changes).into_iter();
         let events = events.filter(|(class, ..)| *class != EventClass::Expired);
-        let shown = events.map(|(_, name, db, key)| {
+        let formatted = events.map(|(_, name, db, key)| {
             format!("{name} {db}:{}", String::from_utf8_lossy(&key.as_bytes()))
         });
-        shown.collect()
+        formatted.collect()
     })
 }
 
 #[test]
-fn events_have_their_names_and_classes() {
+fn commands_emit_the_expected_event_names_and_classes() {
     let mut scene = Scene::new();
     for (line, expected) in [
         ("SET a 1 EX 100", "new:n set:$ expire:g"),
@@ -143,15 +144,15 @@ fn events_have_their_names_and_classes() {
     ] {
         let words: Vec<String> = line.split(' ').map(String::from).collect();
         with_args(&words, |args| scene.run(args));
-        let told = with_args(&words, |args| {
-            let events = named(resolve(args).unwrap(), args, &scene.changes);
+        let actual = with_args(&words, |args| {
+            let events = redis_events(resolve(args).unwrap(), args, &scene.changes);
             let events = events.into_iter().map(|(class, name, ..)| {
                 let letter: char = class.letter();
                 format!("{name}:{letter}")
             });
             events.collect::<Vec<_>>().join(" ")
         });
-        assert_eq!(told, expected, "{line}");
+        assert_eq!(actual, expected, "{line}");
     }
 }
 
@@ -167,17 +168,17 @@ fn listed_differences_in_events_exist() {
         let Some(mut redis) = Redis::start_pinned(server) else {
             return;
         };
-        let (mut scene, mut listener) = (Scene::new(), redis.connect());
+        let (mut scene, mut subscriber) = (Scene::new(), redis.connect());
         redis.run_line("SET k v");
         redis.run_line("CONFIG SET notify-keyspace-events AEnm");
-        listener.run_line("PSUBSCRIBE __keyevent@*__:*");
-        listener.run_line("SUBSCRIBE marker");
+        subscriber.run_line("PSUBSCRIBE __keyevent@*__:*");
+        subscriber.run_line("SUBSCRIBE marker");
         redis.run_line(line);
         redis.run_line("PUBLISH marker x");
         scene.run_line("SET k v");
         scene.run_line(line);
         let words: Vec<String> = line.split(' ').map(String::from).collect();
-        let events = [named_here(&scene, &words), told(&mut listener)];
+        let events = [our_events(&scene, &words), received_events(&mut subscriber)];
         let [ours, theirs] = events.map(|events| format!("{events:?}"));
         let subject = format!("events of {line}");
         let is_listed = redis.differences().agree(&subject, &ours, &theirs, str::eq);
@@ -187,52 +188,52 @@ fn listed_differences_in_events_exist() {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_names_events_alike() {
+fn redis_matches_on_keyspace_events() {
     let mut redis = Redis::start();
     let known = redis.differences();
-    let is_later = redis.is("redis", 8);
+    let is_redis_8 = redis.is("redis", 8);
     redis.run_line("CONFIG SET notify-keyspace-events AEnm");
-    let mut listener = redis.connect();
-    listener.run_line("PSUBSCRIBE __keyevent@*__:*");
-    listener.run_line("SUBSCRIBE marker");
+    let mut subscriber = redis.connect();
+    subscriber.run_line("PSUBSCRIBE __keyevent@*__:*");
+    subscriber.run_line("SUBSCRIBE marker");
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
         let mut rng = Rng::new(seed);
-        let vocabularies = [
+        let grammars = [
             STRINGS,
             COLLECTIONS,
             SORTS,
             STREAMS,
             GROUPS,
-            SKETCHES,
-            PLACES,
+            HYPERLOGLOGS,
+            GEO,
         ];
-        let commands = match is_later && seed % 2 == 0 {
-            true if seed % 8 == 0 => &[REFERENCES, WINDOWS].concat(),
-            true if seed % 4 == 0 => LATER,
+        let commands = match is_redis_8 && seed % 2 == 0 {
+            true if seed % 8 == 0 => &[REFERENCES, IDEMPOTENCY].concat(),
+            true if seed % 4 == 0 => FIELD_EXPIRY_AND_CLAIMS,
             true => REDIS_8,
-            false => vocabularies[seed as usize % vocabularies.len()],
+            false => grammars[seed as usize % grammars.len()],
         };
-        let commands = [commands, REST].concat();
+        let commands = [commands, OTHER_WRITES].concat();
         let mut scene = Scene::new();
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
-            let words = draw(&mut rng, &commands);
+            let words = generate(&mut rng, &commands);
             history.push(words.join(" "));
             scene.now_ms = now_ms();
             with_args(&words, |args| redis.run(args));
             redis.run_line("PUBLISH marker x");
-            let theirs = told(&mut listener);
+            let theirs = received_events(&mut subscriber);
             if words[0] == "SELECT" {
                 scene.db = words[1].parse().unwrap();
                 continue;
             }
             with_args(&words, |args| scene.run(args));
-            let (mut ours, mut theirs) = (named_here(&scene, &words), theirs);
+            let (mut ours, mut theirs) = (our_events(&scene, &words), theirs);
             // Since 7.2 a consumer joins its group that finds nothing.
             let is_joining = |event: &String| event.starts_with("xgroup-createconsumer");
-            if !is_later && words[0] != "XGROUP" {
+            if !is_redis_8 && words[0] != "XGROUP" {
                 ours.retain(|event| !is_joining(event));
                 theirs.retain(|event| !is_joining(event));
             }
@@ -257,8 +258,8 @@ fn redis_names_events_alike() {
                 _ => {}
             }
             let subject = format!("events of {}", words.join(" "));
-            let shown = [&ours, &theirs].map(|events| format!("{events:?}"));
-            if !known.agree(&subject, &shown[0], &shown[1], str::eq) {
+            let formatted = [&ours, &theirs].map(|events| format!("{events:?}"));
+            if !known.agree(&subject, &formatted[0], &formatted[1], str::eq) {
                 let tail = history[history.len().saturating_sub(4)..].join("\n    ");
                 let names = |events: &[String]| {
                     let names = events.iter().filter_map(|event| event.split(' ').next());

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use indexmap::IndexMap;
 
-use crate::glob::{Pattern, Refused};
+use crate::glob::{Pattern, PatternError};
 
-use super::listeners::Ids;
+use super::subscriptions::Ids;
 
-struct Listened {
+struct PatternEntry {
     pattern: Pattern,
-    by: Ids,
+    subscribers: Ids,
 }
 
 /// The patterns of one core.
 #[derive(Default)]
 pub(super) struct Patterns {
     /// By what stands before the first `*`, `?` or `[`, then by the whole text.
-    by_prefix: HashMap<Vec<u8>, IndexMap<Arc<[u8]>, Listened>>,
+    by_prefix: HashMap<Vec<u8>, IndexMap<Arc<[u8]>, PatternEntry>>,
     /// How many prefixes there are of each length.
     lengths: BTreeMap<usize, usize>,
 }
@@ -26,37 +26,37 @@ pub(super) struct Patterns {
 impl Patterns {
     /// # Errors
     /// A pattern that cannot be compared.
-    pub fn listen(&mut self, name: &Arc<[u8]>, id: u64) -> Result<(), Refused> {
+    pub fn subscribe(&mut self, name: &Arc<[u8]>, id: u64) -> Result<(), PatternError> {
         let pattern = Pattern::new(name, false)?;
         let prefix = pattern.prefix();
         let length = prefix.len();
-        let same = self.by_prefix.entry(prefix).or_insert_with(|| {
+        let bucket = self.by_prefix.entry(prefix).or_insert_with(|| {
             *self.lengths.entry(length).or_default() += 1;
             IndexMap::new()
         });
-        let listened = same.entry(name.clone()).or_insert_with(|| Listened {
+        let entry = bucket.entry(name.clone()).or_insert_with(|| PatternEntry {
             pattern,
-            by: Ids::new(),
+            subscribers: Ids::new(),
         });
-        listened.by.insert(id);
+        entry.subscribers.insert(id);
         Ok(())
     }
 
-    pub fn leave(&mut self, name: &[u8], id: u64) {
+    pub fn unsubscribe(&mut self, name: &[u8], id: u64) {
         let Ok(pattern) = Pattern::new(name, false) else {
             return;
         };
         let prefix = pattern.prefix();
-        let Some(same) = self.by_prefix.get_mut(&prefix) else {
+        let Some(bucket) = self.by_prefix.get_mut(&prefix) else {
             return;
         };
-        if let Some(listened) = same.get_mut(name) {
-            listened.by.swap_remove(&id);
-            if listened.by.is_empty() {
-                same.swap_remove(name);
+        if let Some(entry) = bucket.get_mut(name) {
+            entry.subscribers.swap_remove(&id);
+            if entry.subscribers.is_empty() {
+                bucket.swap_remove(name);
             }
         }
-        if same.is_empty() {
+        if bucket.is_empty() {
             self.by_prefix.remove(&prefix);
             if let Some(count) = self.lengths.get_mut(&prefix.len()) {
                 *count -= 1;
@@ -74,7 +74,7 @@ impl Patterns {
     /// Every pattern, with who listens to it.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<[u8]>, &Ids)> {
         let all = self.by_prefix.values().flatten();
-        all.map(|(name, listened)| (name, &listened.by))
+        all.map(|(name, entry)| (name, &entry.subscribers))
     }
 
     /// Those that match a channel, with who listens to them. O(lengths of prefixes + patterns that begin
@@ -82,10 +82,10 @@ impl Patterns {
     pub fn matching<'p>(&'p self, channel: &'p [u8]) -> impl Iterator<Item = (&'p [u8], &'p Ids)> {
         let lengths = self.lengths.range(..=channel.len());
         let found = lengths.filter_map(|(length, _)| self.by_prefix.get(&channel[..*length]));
-        found.flatten().filter_map(move |(name, listened)| {
+        found.flatten().filter_map(move |(name, entry)| {
             // One that takes too long to compare does not match.
-            let matches = listened.pattern.matches(channel) == Ok(true);
-            matches.then_some((&**name, &listened.by))
+            let matches = entry.pattern.matches(channel) == Ok(true);
+            matches.then_some((&**name, &entry.subscribers))
         })
     }
 }
@@ -95,13 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_found_by_their_beginning() {
+    fn patterns_are_found_by_prefix() {
         let mut patterns = Patterns::default();
         let texts = ["news.*", "news.?", "*", "*.a", "news.a", "n[a-e]ws.a", "x*"];
         let names = texts.map(|text| Arc::<[u8]>::from(text.as_bytes()));
         for (id, name) in names.iter().enumerate() {
-            patterns.listen(name, id as u64).unwrap();
-            patterns.listen(name, 99).unwrap();
+            patterns.subscribe(name, id as u64).unwrap();
+            patterns.subscribe(name, 99).unwrap();
         }
         let found = |patterns: &Patterns, channel: &str| {
             let found = patterns.matching(channel.as_bytes());
@@ -124,10 +124,10 @@ mod tests {
         );
         assert_eq!(found(&patterns, ""), ["* 2"]);
         for (id, name) in names.iter().enumerate() {
-            patterns.leave(name, id as u64);
+            patterns.unsubscribe(name, id as u64);
         }
         assert_eq!(found(&patterns, "xyz"), ["* 1", "x* 1"]);
-        names.iter().for_each(|name| patterns.leave(name, 99));
+        names.iter().for_each(|name| patterns.unsubscribe(name, 99));
         assert!(patterns.is_empty() && patterns.lengths.is_empty());
     }
 }

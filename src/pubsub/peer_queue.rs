@@ -3,7 +3,7 @@
 //! | the node | `PUBLISH` waits for its count | publishers are throttled | messages |
 //! |---|---|---|---|
 //! | answers | yes | yes | all arrive |
-//! | is silent for [`PUBLISH_PATIENCE_MS`] | no | yes | all are queued |
+//! | is silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
 //! | is silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBLISHED_WAITING_BYTES_MAX`] |
 //! | cannot be connected to | no | no | the same, for [`PUBLISH_RETRY_MS`] |
 //!
@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::limits::{
-    LARGE_BYTES_PER_MS, PUBLISH_PATIENCE_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS,
+    LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS, PUBLISH_TIMEOUT_MS,
     PUBLISHED_CALL_BYTES_SOFT, PUBLISHED_WAITING_BYTES_MAX,
 };
-use crate::rt::Moment;
+use crate::rt::CoreInstant;
 
 use super::gap::Gap;
-use super::published::{Heard, Published};
+use super::published::{PublishAck, Published};
 use super::relay::{AFTER_SCRIPT, GAP, PUBLISHED};
 
 /// What one core published in a turn, shared by the queues of all other nodes.
@@ -43,7 +43,7 @@ pub struct Batch {
 /// What publishers' cores are to be told, and how many messages were dropped.
 #[derive(Default)]
 pub struct Outcomes {
-    pub heard: Vec<(usize, Heard)>,
+    pub acks: Vec<(usize, PublishAck)>,
     pub dropped: u64,
 }
 
@@ -55,8 +55,8 @@ struct Queued {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
-    Answers,
-    Silent,
+    Responsive,
+    Suspect,
     Down,
 }
 
@@ -69,12 +69,12 @@ enum Call {
 }
 
 /// How a call has ended.
-pub enum Ended<'a> {
+pub enum CallOutcome<'a> {
     /// With what follows "done"; `None` if the node answered something else.
-    Answered(Option<&'a [u8]>),
+    Response(Option<&'a [u8]>),
     NotSent,
     /// It may have arrived.
-    Unanswered,
+    NoResponse,
 }
 
 pub struct MessageQueue {
@@ -85,7 +85,7 @@ pub struct MessageQueue {
     /// The last script that the node was told to wait for.
     script_index: u64,
     /// The call in flight, when it began, and its bytes.
-    call: Option<(Call, Moment, usize)>,
+    call: Option<(Call, CoreInstant, usize)>,
     health: Health,
     /// Since when all calls have failed.
     failing_since: Option<Instant>,
@@ -126,18 +126,18 @@ impl Queued {
         let is_last = |holds: &mut bool, holders: &Cell<usize>| {
             std::mem::take(holds) && holders.replace(holders.get() - 1) == 1
         };
-        let (batch, mut heard) = (&self.batch, Heard::default());
-        if health >= Health::Silent && is_last(&mut self.is_awaited, &batch.awaited) {
+        let (batch, mut ack) = (&self.batch, PublishAck::default());
+        if health >= Health::Suspect && is_last(&mut self.is_awaited, &batch.awaited) {
             let counts = batch.counts.borrow();
             let numbers = batch.published.numbers.iter().copied();
             let counts = numbers.zip(counts.iter().copied());
-            heard.counts = counts.filter(|(number, _)| *number > 0).collect();
+            ack.counts = counts.filter(|(number, _)| *number > 0).collect();
         }
         if health >= Health::Down && is_last(&mut self.throttles, &batch.throttling) {
-            heard.peer_bytes = batch.bytes();
+            ack.peer_bytes = batch.bytes();
         }
-        if !heard.counts.is_empty() || heard.peer_bytes > 0 {
-            outcomes.heard.push((batch.core, heard));
+        if !ack.counts.is_empty() || ack.peer_bytes > 0 {
+            outcomes.acks.push((batch.core, ack));
         }
     }
 }
@@ -151,7 +151,7 @@ impl MessageQueue {
             gap: None,
             script_index: 0,
             call: None,
-            health: Health::Answers,
+            health: Health::Responsive,
             failing_since: None,
         }
     }
@@ -161,8 +161,8 @@ impl MessageQueue {
         self.is_witness = lacks_log;
     }
 
-    pub fn answers(&self) -> bool {
-        self.health == Health::Answers
+    pub fn is_responsive(&self) -> bool {
+        self.health == Health::Responsive
     }
 
     /// Whether the last call has failed: the next one is made with a tick.
@@ -187,7 +187,7 @@ impl MessageQueue {
         }
         let queued = Queued {
             batch: batch.clone(),
-            is_awaited: self.health < Health::Silent,
+            is_awaited: self.health < Health::Suspect,
             throttles: self.health < Health::Down,
         };
         batch
@@ -221,8 +221,8 @@ impl MessageQueue {
         self.bytes -= queued.batch.bytes();
         match counts {
             Some(counts) => {
-                for heard in queued.batch.counts.borrow_mut().iter_mut() {
-                    *heard += u64::from(counts.try_get_u32_le().unwrap_or(0));
+                for receivers in queued.batch.counts.borrow_mut().iter_mut() {
+                    *receivers += u64::from(counts.try_get_u32_le().unwrap_or(0));
                 }
             }
             None => self.drop_batch(&queued.batch, outcomes),
@@ -231,13 +231,13 @@ impl MessageQueue {
     }
 
     /// Begins the next call, unless one is in flight or there is nothing to say.
-    pub fn begin_call(&mut self) -> Option<Bytes> {
+    pub fn start_call(&mut self) -> Option<Bytes> {
         if self.call.is_some() {
             return None;
         }
         let (call, request) = match self.gap.take() {
             None if !self.queue.is_empty() => self.next_messages(),
-            None if self.answers() => return None,
+            None if self.is_responsive() => return None,
             gap => {
                 let mut request = vec![GAP];
                 let none = Gap::new(Instant::now());
@@ -245,7 +245,7 @@ impl MessageQueue {
                 (Call::Gap(gap), request.into())
             }
         };
-        self.call = Some((call, Moment::now(), request.len()));
+        self.call = Some((call, CoreInstant::now(), request.len()));
         Some(request)
     }
 
@@ -270,25 +270,27 @@ impl MessageQueue {
         (Call::Batches(count), request.freeze())
     }
 
-    pub fn end_call(&mut self, ended: Ended<'_>, outcomes: &mut Outcomes) {
+    pub fn end_call(&mut self, result: CallOutcome<'_>, outcomes: &mut Outcomes) {
         let Some((call, ..)) = self.call.take() else {
             return;
         };
-        let is_answered = matches!(ended, Ended::Answered(_));
-        match (call, ended) {
+        let has_responded = matches!(result, CallOutcome::Response(_));
+        match (call, result) {
             // A node of an earlier release knows neither of these two calls, and says so.
-            (Call::AfterScript(index), Ended::Answered(_)) => self.script_index = index,
-            (Call::Gap(Some(gap)), Ended::NotSent | Ended::Unanswered) => self.add_gap(gap),
-            (Call::Batches(count), Ended::Answered(Some(mut counts))) => {
+            (Call::AfterScript(index), CallOutcome::Response(_)) => self.script_index = index,
+            (Call::Gap(Some(gap)), CallOutcome::NotSent | CallOutcome::NoResponse) => {
+                self.add_gap(gap)
+            }
+            (Call::Batches(count), CallOutcome::Response(Some(mut counts))) => {
                 (0..count).for_each(|_| self.pop(Some(&mut counts), outcomes));
             }
-            (Call::Batches(count), Ended::Answered(None) | Ended::Unanswered) => {
+            (Call::Batches(count), CallOutcome::Response(None) | CallOutcome::NoResponse) => {
                 (0..count).for_each(|_| self.pop(None, outcomes));
             }
             _ => {}
         }
-        if is_answered {
-            (self.health, self.failing_since) = (Health::Answers, None);
+        if has_responded {
+            (self.health, self.failing_since) = (Health::Responsive, None);
             return;
         }
         self.degrade(Health::Down, outcomes);
@@ -317,7 +319,7 @@ impl MessageQueue {
 
     /// The node has not answered another call in time. It is probed with the next tick.
     pub fn suspect(&mut self, outcomes: &mut Outcomes) {
-        self.degrade(Health::Silent, outcomes);
+        self.degrade(Health::Suspect, outcomes);
     }
 
     /// The node is no member any more.
@@ -331,10 +333,10 @@ impl MessageQueue {
         let Some((_, since, bytes)) = &self.call else {
             return;
         };
-        let transfer_ms = *bytes as u64 / LARGE_BYTES_PER_MS;
+        let transfer_ms = *bytes as u64 / LARGE_VALUE_BYTES_PER_MS;
         match (since.elapsed().as_millis() as u64).saturating_sub(transfer_ms) {
             late_ms if late_ms > PUBLISH_THROTTLE_MS => self.degrade(Health::Down, outcomes),
-            late_ms if late_ms > PUBLISH_PATIENCE_MS => self.degrade(Health::Silent, outcomes),
+            late_ms if late_ms > PUBLISH_TIMEOUT_MS => self.degrade(Health::Suspect, outcomes),
             _ => {}
         }
     }
@@ -347,7 +349,7 @@ mod tests {
     /// Publishes one message, whose publisher waits for the count. Answers what its core is told at once.
     fn publish(queue: &mut MessageQueue, bytes: usize, script_index: u64) -> Outcomes {
         let (mut published, mut outcomes) = (Published::default(), Outcomes::default());
-        published.add_own(b"channel", &vec![0; bytes]);
+        published.add_internal(b"channel", &vec![0; bytes]);
         published.numbers[0] = 1;
         let batch = Batch::new(0, published, script_index);
         queue.push(&batch, &mut outcomes);
@@ -356,39 +358,39 @@ mod tests {
     }
 
     /// Makes the next call end so. Answers its kind.
-    fn call(queue: &mut MessageQueue, ended: Ended<'_>) -> (u8, Outcomes) {
-        let (kind, mut outcomes) = (queue.begin_call().unwrap()[0], Outcomes::default());
-        assert_eq!(queue.begin_call(), None, "one at a time");
-        queue.end_call(ended, &mut outcomes);
+    fn call(queue: &mut MessageQueue, result: CallOutcome<'_>) -> (u8, Outcomes) {
+        let (kind, mut outcomes) = (queue.start_call().unwrap()[0], Outcomes::default());
+        assert_eq!(queue.start_call(), None, "one at a time");
+        queue.end_call(result, &mut outcomes);
         (kind, outcomes)
     }
 
-    const TWO: Ended<'_> = Ended::Answered(Some(&[2, 0, 0, 0]));
+    const TWO_RECEIVERS: CallOutcome<'_> = CallOutcome::Response(Some(&[2, 0, 0, 0]));
     const HALF: usize = PUBLISHED_WAITING_BYTES_MAX / 2;
 
     #[test]
-    fn nothing_is_dropped_for_a_node_that_answers_or_pauses() {
+    fn nothing_is_dropped_for_a_responsive_or_suspect_node() {
         let (mut queue, mut outcomes) = (MessageQueue::new(false), Outcomes::default());
-        assert!(publish(&mut queue, HALF, 0).heard.is_empty());
-        let heard = &call(&mut queue, TWO).1.heard[0].1;
+        assert!(publish(&mut queue, HALF, 0).acks.is_empty());
+        let ack = &call(&mut queue, TWO_RECEIVERS).1.acks[0].1;
         assert_eq!(
-            (&heard.counts[..], heard.peer_bytes > HALF),
+            (&ack.counts[..], ack.peer_bytes > HALF),
             (&[(1, 2)][..], true)
         );
         queue.suspect(&mut outcomes);
         for _ in 0..3 {
             let outcomes = publish(&mut queue, HALF, 0);
-            let heard = &outcomes.heard[0].1;
+            let ack = &outcomes.acks[0].1;
             assert_eq!(
-                (outcomes.dropped, heard.counts.len(), heard.peer_bytes),
+                (outcomes.dropped, ack.counts.len(), ack.peer_bytes),
                 (0, 1, 0)
             );
         }
         for _ in 0..3 {
-            let (kind, outcomes) = call(&mut queue, TWO);
-            assert!(kind == PUBLISHED && outcomes.heard[0].1.peer_bytes > HALF);
+            let (kind, outcomes) = call(&mut queue, TWO_RECEIVERS);
+            assert!(kind == PUBLISHED && outcomes.acks[0].1.peer_bytes > HALF);
         }
-        assert!(queue.answers() && queue.begin_call().is_none());
+        assert!(queue.is_responsive() && queue.start_call().is_none());
     }
 
     #[test]
@@ -396,18 +398,18 @@ mod tests {
         let mut queue = MessageQueue::new(false);
         publish(&mut queue, 1, 0);
         assert_eq!(
-            call(&mut queue, Ended::NotSent).1.dropped,
+            call(&mut queue, CallOutcome::NotSent).1.dropped,
             0,
             "it is retried"
         );
-        assert_eq!(call(&mut queue, Ended::Unanswered).1.dropped, 1);
+        assert_eq!(call(&mut queue, CallOutcome::NoResponse).1.dropped, 1);
         assert_eq!(publish(&mut queue, HALF, 0).dropped, 0);
         assert_eq!(publish(&mut queue, HALF, 0).dropped, 1);
-        assert_eq!(call(&mut queue, Ended::Unanswered).0, GAP);
-        assert_eq!(call(&mut queue, TWO).0, GAP);
+        assert_eq!(call(&mut queue, CallOutcome::NoResponse).0, GAP);
+        assert_eq!(call(&mut queue, TWO_RECEIVERS).0, GAP);
         assert!(
             queue
-                .begin_call()
+                .start_call()
                 .is_some_and(|request| request[0] == PUBLISHED)
         );
     }
@@ -422,7 +424,7 @@ mod tests {
             for _ in 0..2 {
                 publish(&mut queue, 1, 7);
                 while !queue.queue.is_empty() {
-                    kinds.push(call(&mut queue, TWO).0);
+                    kinds.push(call(&mut queue, TWO_RECEIVERS).0);
                 }
             }
             assert_eq!(kinds, expected);

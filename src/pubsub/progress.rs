@@ -77,11 +77,11 @@ impl Progress {
         }
     }
 
-    pub(super) fn note_published(&self, index: u64) {
+    pub(super) fn record_published(&self, index: u64) {
         self.0.published_index.fetch_max(index, SeqCst);
     }
 
-    pub(super) fn note_delivered(&self, index: u64) {
+    pub(super) fn record_delivered(&self, index: u64) {
         self.0.delivered_index.fetch_max(index, SeqCst);
     }
 

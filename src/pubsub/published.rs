@@ -27,7 +27,7 @@ impl Published {
     }
 
     /// Adds a message of the node's own, which nobody counts.
-    pub fn add_own(&mut self, channel: &[u8], message: &[u8]) {
+    pub fn add_internal(&mut self, channel: &[u8], message: &[u8]) {
         self.numbers.push(0);
         mutation::write_slices(&mut self.commands, PUBLISH, 0, 0, &[channel, message]);
     }
@@ -69,7 +69,7 @@ pub(super) fn each_command(
 
 /// How many heard messages that a core was sent, or the other nodes were.
 #[derive(Debug, Default)]
-pub struct Heard {
+pub struct PublishAck {
     /// The messages' numbers, with how many connections each was for.
     pub counts: Vec<(u64, u64)>,
     /// Bytes of the messages, counted or not: these are not under way any more.

@@ -3,7 +3,7 @@
 use crate::resp::encode_bulk;
 
 /// Memory that is kept from turn to turn, in bytes.
-const KEPT_BYTES: usize = 1024 * 1024;
+const RETAINED_BYTES: usize = 1024 * 1024;
 
 /// Messages, the oldest first.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Pushes {
     }
 
     /// Adds a message that is written already.
-    pub fn add_written(&mut self, message: &[u8], clients: impl IntoIterator<Item = u64>) {
+    pub fn add_encoded(&mut self, message: &[u8], clients: impl IntoIterator<Item = u64>) {
         self.bytes.extend_from_slice(message);
         self.end(clients);
     }
@@ -63,9 +63,9 @@ impl Pushes {
     /// Forgets all.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT_BYTES);
+        self.bytes.shrink_to(RETAINED_BYTES);
         self.clients.clear();
-        self.clients.shrink_to(KEPT_BYTES / size_of::<u64>());
+        self.clients.shrink_to(RETAINED_BYTES / size_of::<u64>());
         self.ends.clear();
     }
 }
@@ -75,10 +75,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_gets_its_own_in_order() {
+    fn each_client_gets_its_messages_in_order() {
         let mut pushes = Pushes::default();
         pushes.add(&[b"message", b"a", b"1"], [7, 8]);
-        pushes.add_written(b"+line\r\n", [8]);
+        pushes.add_encoded(b"+line\r\n", [8]);
         pushes.add(&[b"x"], []);
         let mut got = Vec::new();
         pushes.each(|id, message| got.push((id, String::from_utf8_lossy(message).into_owned())));

@@ -3,7 +3,7 @@
 //! | first byte of a call | then | answer |
 //! |---|---|---|
 //! | 10 published | `PUBLISH` and `SPUBLISH` commands, as `command::mutation` lays them out | 0, how many hear each: u32 |
-//! | 11 audience | a question, see `audience.rs` | 0, its answer |
+//! | 11 audience | a question, see `channel_counts.rs` | 0, its answer |
 //! | 14 gap | what was dropped for this node, see `gap.rs` | 0 |
 //! | 15 after script | a log index: u64 | 0, once this node has delivered what scripts published up to there |
 //!
@@ -25,21 +25,21 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use crate::address::NodeAddress;
-use crate::command::census::Tally;
-use crate::limits::{CENSUS_TIMEOUT_MS, PUBLISH_ORDER_MS, PUBLISH_PATIENCE_MS};
-use crate::raft::answer::{done, ok, text};
+use crate::command::subscriber_counts::CountKind;
+use crate::limits::{PUBLISH_ORDER_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS};
+use crate::raft::response::{error, ok, parse_ok};
 use crate::raft::{CallError, Group, Transport};
 use crate::rt::{self, Parker, net};
 
-use super::audience::{Audience, Query, Which};
+use super::channel_counts::{ChannelCounts, NameFilter, Query};
 use super::gap::Gap;
-use super::peer_queue::{Batch, Ended, MessageQueue, Outcomes};
+use super::peer_queue::{Batch, CallOutcome, MessageQueue, Outcomes};
 use super::progress::Progress;
 use super::published::Published;
 use super::subscriber_filter::SubscriberFilter;
 
 pub const PUBLISHED: u8 = 10;
-pub const AUDIENCE: u8 = 11;
+pub const CHANNEL_COUNTS: u8 = 11;
 pub const GAP: u8 = 14;
 pub const AFTER_SCRIPT: u8 = 15;
 
@@ -70,12 +70,12 @@ pub struct Inbox {
     /// Commands that another node published, and where its answer goes.
     pub published: Vec<(Bytes, oneshot::Sender<Bytes>)>,
     /// What another node asks.
-    pub asked: Vec<(Query, PeerAnswer)>,
+    pub queries: Vec<(Query, PeerResponder)>,
 }
 
 /// Takes the answer to a question of another node.
 #[derive(Debug, Clone)]
-pub struct PeerAnswer(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
+pub struct PeerResponder(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
 
 /// Another member.
 struct Peer {
@@ -108,11 +108,11 @@ impl Relay {
         self.inbox.take()
     }
 
-    pub fn has_mail(&self) -> bool {
+    pub fn has_work(&self) -> bool {
         let inbox = self.inbox.borrow();
-        let has_outcomes = !inbox.outcomes.heard.is_empty() || inbox.outcomes.dropped > 0;
+        let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped > 0;
         let has_messages = !inbox.published.is_empty() || !inbox.gaps.is_empty();
-        has_outcomes || has_messages || !inbox.asked.is_empty()
+        has_outcomes || has_messages || !inbox.queries.is_empty()
     }
 
     /// Has messages reach these nodes too, each given with its group and its id.
@@ -126,20 +126,20 @@ impl Relay {
     /// Each address stands once, and this node's not at all. An outdated map or membership has a wiped node under its old
     /// id, and it would get each message twice.
     fn others(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
-        let (state, own) = (self.group.state(), self.group.id());
+        let (state, local_group) = (self.group.state(), self.group.id());
         let groups = self.groups.borrow();
-        let foreign = groups.iter().filter(|(group, ..)| *group != own);
+        let other_groups = groups.iter().filter(|(group, ..)| *group != local_group);
         let mut others = BTreeMap::new();
         let mut add = |id: u64, address: NodeAddress, lacks_log: bool| {
             others.retain(|_, (known, _)| *known != address);
             others.insert(id, (address, lacks_log));
         };
-        foreign
+        other_groups
             .clone()
             .for_each(|(_, id, address)| add(*id, address.clone(), true));
         for one in &state.members {
-            let has_left =
-                one.leaves_for.is_some() && foreign.clone().any(|(_, id, _)| *id == one.member.id);
+            let has_left = one.leaves_for.is_some()
+                && other_groups.clone().any(|(_, id, _)| *id == one.member.id);
             if let (false, Ok(address)) = (has_left, one.member.address.parse()) {
                 add(one.member.id, address, one.member.is_witness);
             }
@@ -149,14 +149,19 @@ impl Relay {
     }
 
     /// Follows the membership, where it has changed.
-    fn follow_members(&self) {
+    fn refresh_peers(&self) {
         let membership = self.group.membership_index();
         if self.membership.replace(membership) == membership {
             return;
         }
-        let (others, own) = (self.others(), self.group.id());
+        let (others, local_group) = (self.others(), self.group.id());
         // Just after a fork, the old group is neither in the membership nor among the groups.
-        let is_forking = own != 0 && self.groups.borrow().iter().all(|(group, ..)| *group != own);
+        let is_forking = local_group != 0
+            && self
+                .groups
+                .borrow()
+                .iter()
+                .all(|(group, ..)| *group != local_group);
         let mut peers = self.peers.borrow_mut();
         peers.retain(|id, peer| {
             let is_replaced = || others.values().any(|(address, _)| *address == peer.address);
@@ -177,7 +182,7 @@ impl Relay {
     }
 
     fn peers(&self) -> Vec<Rc<Peer>> {
-        self.follow_members();
+        self.refresh_peers();
         self.peers.borrow().values().cloned().collect()
     }
 
@@ -187,7 +192,7 @@ impl Relay {
             &mut peer.queue.borrow_mut(),
             &mut self.inbox.borrow_mut().outcomes,
         );
-        if self.has_mail() {
+        if self.has_work() {
             self.parker.notify();
         }
     }
@@ -214,24 +219,24 @@ impl Relay {
 
     /// Makes the calls to one node, as long as there is something for it and it answers.
     fn call(self: &Rc<Self>, peer: Rc<Peer>) {
-        let mut next = peer.queue.borrow_mut().begin_call();
+        let mut next = peer.queue.borrow_mut().start_call();
         if next.is_none() {
             return;
         }
         let relay = self.clone();
         rt::spawn(async move {
             while let Some(request) = next {
-                let answer = relay.transport.call(&peer.address, request).await;
-                let ended = match &answer {
-                    Ok(answer) => Ended::Answered(done(answer)),
-                    Err(CallError::NotSent(_)) => Ended::NotSent,
-                    Err(_) => Ended::Unanswered,
+                let response = relay.transport.call(&peer.address, request).await;
+                let outcome = match &response {
+                    Ok(response) => CallOutcome::Response(parse_ok(response)),
+                    Err(CallError::NotSent(_)) => CallOutcome::NotSent,
+                    Err(_) => CallOutcome::NoResponse,
                 };
-                relay.with_queue(&peer, |queue, outcomes| queue.end_call(ended, outcomes));
-                if let Err(error) = answer {
+                relay.with_queue(&peer, |queue, outcomes| queue.end_call(outcome, outcomes));
+                if let Err(error) = response {
                     return tracing::debug!("messages for {}: {error}", peer.address);
                 }
-                next = peer.queue.borrow_mut().begin_call();
+                next = peer.queue.borrow_mut().start_call();
             }
         });
     }
@@ -245,7 +250,7 @@ impl Relay {
     }
 
     /// Takes the word of another node that it has dropped messages for this one.
-    pub fn take_gap(&self, gap: &[u8]) -> Option<Bytes> {
+    pub fn handle_gap(&self, gap: &[u8]) -> Option<Bytes> {
         self.inbox.borrow_mut().gaps.push(Gap::read(gap)?);
         self.parker.notify();
         Some(ok())
@@ -268,50 +273,50 @@ impl Relay {
     }
 
     /// Takes what another node published. It is answered once it was counted.
-    pub fn take_published(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let (answer, counted) = oneshot::channel();
-        self.inbox.borrow_mut().published.push((commands, answer));
+    pub fn handle_published(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
+        let (response, counted) = oneshot::channel();
+        self.inbox.borrow_mut().published.push((commands, response));
         self.parker.notify();
-        answered(counted)
+        await_response(counted)
     }
 
     /// Takes a question of another node.
-    pub fn take_question(&self, question: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
-        let query = Query::read(question)?;
-        let (answer, found) = oneshot::channel();
-        let answer = PeerAnswer(Rc::new(RefCell::new(Some(answer))));
-        self.inbox.borrow_mut().asked.push((query, answer));
+    pub fn handle_query(&self, request: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
+        let query = Query::read(request)?;
+        let (response, found) = oneshot::channel();
+        let response = PeerResponder(Rc::new(RefCell::new(Some(response))));
+        self.inbox.borrow_mut().queries.push((query, response));
         self.parker.notify();
-        Some(answered(found))
+        Some(await_response(found))
     }
 
     /// Asks the other nodes who is listened to, those that answer in time. A census counts the others as
     /// unreachable, and does not wait for one that is known to be silent.
-    pub async fn audience(&self, query: Query) -> Audience {
-        let mut request = vec![AUDIENCE];
+    pub async fn channel_counts(&self, query: Query) -> ChannelCounts {
+        let mut request = vec![CHANNEL_COUNTS];
         query.write(&mut request);
         let request = Bytes::from(request);
-        let is_census = matches!(query.which, Which::Census(_));
-        let timeout = Duration::from_millis(match is_census {
-            true => CENSUS_TIMEOUT_MS,
-            false => PUBLISH_PATIENCE_MS,
+        let is_for_script = matches!(query.filter, NameFilter::ForScript(_));
+        let timeout = Duration::from_millis(match is_for_script {
+            true => SUBSCRIBER_COUNT_TIMEOUT_MS,
+            false => PUBLISH_TIMEOUT_MS,
         });
-        let ask = async |peer: Rc<Peer>| -> Option<Audience> {
-            if is_census && !peer.queue.borrow().answers() {
+        let query_peer = async |peer: Rc<Peer>| -> Option<ChannelCounts> {
+            if is_for_script && !peer.queue.borrow().is_responsive() {
                 return None;
             }
             let call = self.transport.call(&peer.address, request.clone());
-            let answer = net::within(timeout, call).await;
-            if is_census && answer.is_none() {
+            let response = net::with_timeout(timeout, call).await;
+            if is_for_script && response.is_none() {
                 self.with_queue(&peer, MessageQueue::suspect);
             }
-            Audience::read(done(&answer?.ok()?)?)
+            ChannelCounts::read(parse_ok(&response?.ok()?)?)
         };
-        let mut all = Audience::default();
-        for told in futures::future::join_all(self.peers().into_iter().map(ask)).await {
-            match told {
-                Some(told) => all.merge(&told),
-                None if is_census => all.add(&Tally::Unreachable.key(b""), 1),
+        let mut all = ChannelCounts::default();
+        for result in futures::future::join_all(self.peers().into_iter().map(query_peer)).await {
+            match result {
+                Some(result) => all.merge(&result),
+                None if is_for_script => all.add(&CountKind::Unreachable.key(b""), 1),
                 None => {}
             }
         }
@@ -320,26 +325,26 @@ impl Relay {
 }
 
 /// What the main task says, behind "done".
-fn answered(told: oneshot::Receiver<Bytes>) -> LocalBoxFuture<'static, Bytes> {
+fn await_response(result: oneshot::Receiver<Bytes>) -> LocalBoxFuture<'static, Bytes> {
     Box::pin(async move {
-        match told.await {
-            Ok(told) => {
-                let mut answer = BytesMut::from(&ok()[..]);
-                answer.put_slice(&told);
-                answer.freeze()
+        match result.await {
+            Ok(result) => {
+                let mut response = BytesMut::from(&ok()[..]);
+                response.put_slice(&result);
+                response.freeze()
             }
-            Err(_) => text("this node is stopping"),
+            Err(_) => error("this node is stopping"),
         }
     })
 }
 
-impl PeerAnswer {
-    pub fn give(&self, audience: &Audience) {
-        if let Some(answer) = self.0.take() {
+impl PeerResponder {
+    pub fn respond(&self, counts: &ChannelCounts) {
+        if let Some(response) = self.0.take() {
             let mut bytes = Vec::new();
-            audience.write(&mut bytes);
+            counts.write(&mut bytes);
             // Who asked may have given up.
-            let _ = answer.send(bytes.into());
+            let _ = response.send(bytes.into());
         }
     }
 }

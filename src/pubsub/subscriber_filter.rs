@@ -23,7 +23,7 @@ struct CoreFilter {
 }
 
 /// One core's own, which it alone changes.
-pub(super) struct OwnFilter {
+pub(super) struct FilterWriter {
     filter: SubscriberFilter,
     core: usize,
     /// Channels that are listened to, by slot.
@@ -43,7 +43,7 @@ impl SubscriberFilter {
     /// Whether somebody on `core` may listen to a channel of this slot; to a shard channel, no pattern
     /// does.
     #[inline]
-    pub(super) fn hears(&self, core: usize, slot: u16, is_shard: bool) -> bool {
+    pub(super) fn may_match(&self, core: usize, slot: u16, is_shard: bool) -> bool {
         let filter = &self.0[core];
         let slots = filter.slots[usize::from(slot / 64)].load(Ordering::SeqCst);
         slots >> (slot % 64) & 1 == 1 || (!is_shard && filter.patterns.load(Ordering::SeqCst))
@@ -57,8 +57,8 @@ impl SubscriberFilter {
         (0..self.0.len()).filter(move |core| has_any(&self.0[*core]))
     }
 
-    pub(super) fn own(self, core: usize) -> OwnFilter {
-        OwnFilter {
+    pub(super) fn writer(self, core: usize) -> FilterWriter {
+        FilterWriter {
             filter: self,
             core,
             slots: HashMap::new(),
@@ -66,13 +66,13 @@ impl SubscriberFilter {
     }
 }
 
-impl OwnFilter {
+impl FilterWriter {
     pub fn all(&self) -> &SubscriberFilter {
         &self.filter
     }
 
     /// Somebody here listens to one more channel of this slot.
-    pub fn open(&mut self, slot: u16) {
+    pub fn add_channel(&mut self, slot: u16) {
         let count = self.slots.entry(slot).or_default();
         *count += 1;
         if *count == 1 {
@@ -85,7 +85,7 @@ impl OwnFilter {
     }
 
     /// Nobody here listens any more to a channel of this slot.
-    pub fn close(&mut self, slot: u16) {
+    pub fn remove_channel(&mut self, slot: u16) {
         if let Some(count) = self.slots.get_mut(&slot) {
             *count -= 1;
             if *count == 0 {
@@ -100,7 +100,7 @@ impl OwnFilter {
         }
     }
 
-    pub fn hear_patterns(&self, any: bool) {
+    pub fn set_has_patterns(&self, any: bool) {
         self.filter.0[self.core]
             .patterns
             .store(any, Ordering::SeqCst);
@@ -112,20 +112,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_heard_until_its_last_channel_is_left() {
+    fn a_slot_matches_until_its_last_channel_is_removed() {
         let filter = SubscriberFilter::new(2);
-        let mut own = filter.clone().own(1);
+        let mut writer = filter.clone().writer(1);
         for slot in [0, 63, 64, 16383] {
-            assert!(!filter.hears(1, slot, false));
-            own.open(slot);
-            own.open(slot);
-            own.close(slot);
-            assert!(filter.hears(1, slot, false) && filter.hears(1, slot, true));
-            assert!(!filter.hears(0, slot, false));
-            own.close(slot);
-            assert!(!filter.hears(1, slot, false));
+            assert!(!filter.may_match(1, slot, false));
+            writer.add_channel(slot);
+            writer.add_channel(slot);
+            writer.remove_channel(slot);
+            assert!(filter.may_match(1, slot, false) && filter.may_match(1, slot, true));
+            assert!(!filter.may_match(0, slot, false));
+            writer.remove_channel(slot);
+            assert!(!filter.may_match(1, slot, false));
         }
-        own.hear_patterns(true);
-        assert!(filter.hears(1, 5, false) && !filter.hears(1, 5, true));
+        writer.set_has_patterns(true);
+        assert!(filter.may_match(1, 5, false) && !filter.may_match(1, 5, true));
     }
 }

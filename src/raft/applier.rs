@@ -48,11 +48,11 @@ pub trait Applier {
 
     /// Whether more can be applied now. While it is false the group awaits
     /// [`wait_for_capacity`](Applier::wait_for_capacity) and asks again; entries stay in the log meanwhile.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         true
     }
 
-    /// Resolves when [`has_room`](Applier::has_room) may have become true.
+    /// Resolves when [`has_capacity`](Applier::has_capacity) may have become true.
     ///
     /// # Errors
     /// Nothing more will be applied: the state machine stops.
@@ -108,7 +108,7 @@ pub trait Applier {
     /// ([`Unavailable::NoLeader`]), or its outcome is not known ([`Unavailable::Uncertain`]).
     /// Called once at most for a tag, and never for one that [`apply`](Applier::apply) has seen.
     /// It must not panic.
-    fn failed(&self, tag: u64, why: Unavailable);
+    fn failed(&self, tag: u64, reason: Unavailable);
 }
 
 /// Keeps a node's vote: the term, who got its vote in it, and whether that one leads.

@@ -39,7 +39,7 @@ pub(super) fn encode_vote(vote: &Vote) -> Bytes {
 /// # Errors
 /// `InvalidData` where the bytes are no vote.
 pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
-    let mut fields = Fields::begin(bytes, "vote")?;
+    let mut fields = Fields::versioned(bytes, "vote")?;
     let leader_id = LeaderId {
         term: fields.u64()?,
         node_id: fields.u64()?,
@@ -92,7 +92,7 @@ fn put_text(out: &mut BytesMut, text: &str) {
 /// # Errors
 /// `InvalidData` where the bytes are no membership, or one whose voters are not among its nodes.
 pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
-    let mut fields = Fields::begin(bytes, "membership")?;
+    let mut fields = Fields::versioned(bytes, "membership")?;
     let mut configs = Vec::new();
     for _ in 0..fields.u16()? {
         let mut config = BTreeSet::new();
@@ -134,15 +134,15 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
     Membership::new(configs, nodes).map_err(|_| fields.invalid())
 }
 
-pub(super) fn encode_kept(kept: &StoredMembership) -> Bytes {
+pub(super) fn encode_stored_membership(stored: &StoredMembership) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(VERSION);
-    out.put_u8(kept.log_id().is_some().into());
-    let position = kept.log_id().map(Position::from).unwrap_or_default();
+    out.put_u8(stored.log_id().is_some().into());
+    let position = stored.log_id().map(Position::from).unwrap_or_default();
     out.put_u64_le(position.term);
     out.put_u64_le(position.leader);
     out.put_u64_le(position.index);
-    put_membership(&mut out, kept.membership());
+    put_membership(&mut out, stored.membership());
     out.freeze()
 }
 
@@ -150,11 +150,11 @@ pub(super) fn encode_kept(kept: &StoredMembership) -> Bytes {
 ///
 /// # Errors
 /// `InvalidData` where the bytes are no kept membership.
-pub(super) fn decode_kept(bytes: &[u8]) -> io::Result<StoredMembership> {
+pub(super) fn decode_stored_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
     if bytes.is_empty() {
         return Ok(StoredMembership::default());
     }
-    let mut fields = Fields::begin(bytes, "stored membership")?;
+    let mut fields = Fields::versioned(bytes, "stored membership")?;
     let known = fields.u8()? != 0;
     let position = Position {
         term: fields.u64()?,
@@ -176,11 +176,11 @@ pub(super) struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// Of bytes that carry no version of their own.
-    pub(super) fn of(bytes: &'a [u8], what: &'static str) -> Self {
+    pub(super) fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Fields { bytes, what }
     }
 
-    fn begin(bytes: &'a [u8], what: &'static str) -> io::Result<Self> {
+    fn versioned(bytes: &'a [u8], what: &'static str) -> io::Result<Self> {
         let mut fields = Fields { bytes, what };
         match fields.u8()? {
             VERSION => Ok(fields),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_and_memberships_come_back_as_they_were() {
+    fn votes_and_memberships_round_trip() {
         let leader_id = LeaderId {
             term: u64::MAX,
             node_id: 3,
@@ -296,15 +296,21 @@ mod tests {
             empty
         );
 
-        let kept = StoredMembership::new(Some(LogId::new(leader_id, 9)), membership());
-        assert_eq!(decode_kept(&encode_kept(&kept)).unwrap(), kept);
+        let stored = StoredMembership::new(Some(LogId::new(leader_id, 9)), membership());
+        assert_eq!(
+            decode_stored_membership(&encode_stored_membership(&stored)).unwrap(),
+            stored
+        );
         let none = StoredMembership::default();
-        assert_eq!(decode_kept(&encode_kept(&none)).unwrap(), none);
-        assert_eq!(decode_kept(&[]).unwrap(), none);
+        assert_eq!(
+            decode_stored_membership(&encode_stored_membership(&none)).unwrap(),
+            none
+        );
+        assert_eq!(decode_stored_membership(&[]).unwrap(), none);
     }
 
     #[test]
-    fn every_cut_and_every_other_version_is_refused() {
+    fn truncated_input_and_unknown_versions_are_rejected() {
         let leader_id = LeaderId {
             term: 7,
             node_id: 3,
@@ -313,7 +319,7 @@ mod tests {
             leader_id,
             committed: false,
         });
-        let kept = encode_kept(&StoredMembership::new(None, membership()));
+        let stored = encode_stored_membership(&StoredMembership::new(None, membership()));
         let members = encode_membership(&membership());
         for cut in 0..vote.len() {
             assert!(decode_vote(&vote[..cut]).is_err(), "vote cut at {cut}");
@@ -324,9 +330,9 @@ mod tests {
                 "membership cut at {cut}"
             );
         }
-        for cut in 1..kept.len() {
+        for cut in 1..stored.len() {
             assert!(
-                decode_kept(&kept[..cut]).is_err(),
+                decode_stored_membership(&stored[..cut]).is_err(),
                 "kept membership cut at {cut}"
             );
         }

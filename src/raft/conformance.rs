@@ -22,13 +22,13 @@ use crate::log::{Backend, Log, Options};
 pub type Guard = Box<dyn Any + Send + Sync>;
 
 /// A fresh, empty log and vote store.
-pub type Made = (Guard, Rc<dyn Log>, Rc<dyn VoteStore>);
+pub type TestStores = (Guard, Rc<dyn Log>, Rc<dyn VoteStore>);
 
 struct Builder<F>(F);
 
 impl<F> StoreBuilder<Types, LogStore, Machine, Guard> for Builder<F>
 where
-    F: Fn() -> LocalBoxFuture<'static, Made> + Send + Sync,
+    F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
     async fn build(&self) -> Result<(Guard, LogStore, Machine), StorageError<Types>> {
         let (guard, log, votes) = (self.0)().await;
@@ -52,7 +52,7 @@ where
 /// Where a test fails.
 pub fn log_suite<F>(make: F)
 where
-    F: Fn() -> LocalBoxFuture<'static, Made> + Send + Sync,
+    F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
     Glommio::run(async {
         let passed = Suite::test_all(Builder(make)).await;
@@ -73,7 +73,7 @@ fn the_memory_log_passes() {
 }
 
 /// A fresh log of a backend on disk, with segments small enough for the suite to fill some.
-async fn on_disk(backend: Backend) -> Made {
+async fn on_disk(backend: Backend) -> TestStores {
     let directory = tempfile::tempdir().expect("a directory for the log");
     let options = Options {
         segment_bytes: 1 << 20,

@@ -36,7 +36,7 @@ pub struct SurvivorState {
 }
 
 /// What a recovered group begins with.
-pub struct Rebirth {
+pub struct RecoveryPlan {
     pub group: u16,
     /// Not below that of the log.
     pub epoch: u32,
@@ -49,45 +49,45 @@ impl SurvivorState {
     ///
     /// # Errors
     /// As the disk, or where what it has is none of ours.
-    pub async fn of(
+    pub async fn read(
         log: &dyn Log,
         checkpoint: Option<&CheckpointMeta>,
     ) -> io::Result<SurvivorState> {
-        let kept = checkpoint.map(|meta| codec::decode_kept(&meta.membership));
-        let mut remains = SurvivorState {
+        let stored = checkpoint.map(|meta| codec::decode_stored_membership(&meta.membership));
+        let mut state = SurvivorState {
             end: log.last().max(checkpoint.map(|meta| meta.position)),
             last_payload: None,
-            membership: kept.transpose()?.unwrap_or_default(),
+            membership: stored.transpose()?.unwrap_or_default(),
             addresses: BTreeSet::new(),
         };
-        let nodes = remains.membership.nodes();
-        remains.addresses = nodes.map(|(_, node)| node.addr.clone()).collect();
+        let nodes = state.membership.nodes();
+        state.addresses = nodes.map(|(_, node)| node.addr.clone()).collect();
         let mut next = log.purged().map_or(0, |purged| purged.index + 1);
-        let behind = log.last().map_or(0, |last| last.index + 1);
-        while next < behind {
-            let records = log.read(next..behind, APPLY_READ_BYTES).await?;
+        let end_index = log.last().map_or(0, |last| last.index + 1);
+        while next < end_index {
+            let records = log.read(next..end_index, APPLY_READ_BYTES).await?;
             let hole = || io::Error::other(format!("the log has a gap at {next}"));
             next = records.last().ok_or_else(hole)?.position.index + 1;
             for record in records {
                 match record.kind {
-                    KIND_NORMAL => remains.last_payload = Some(record.payload),
+                    KIND_NORMAL => state.last_payload = Some(record.payload),
                     KIND_MEMBERSHIP => {
                         let at = record.position.into();
                         let membership = codec::decode_membership(&record.payload)?;
-                        remains
+                        state
                             .addresses
                             .extend(membership.nodes().map(|(_, node)| node.addr.clone()));
                         // That of the checkpoint may be newer than a log that ends before it.
-                        let known = *remains.membership.log_id();
+                        let known = *state.membership.log_id();
                         if known.is_none_or(|known| known < at) {
-                            remains.membership = StoredMembership::new(Some(at), membership);
+                            state.membership = StoredMembership::new(Some(at), membership);
                         }
                     }
                     _ => {}
                 }
             }
         }
-        Ok(remains)
+        Ok(state)
     }
 
     /// Who had a vote.
@@ -111,9 +111,9 @@ impl SurvivorState {
     /// Whether these are enough to elect a leader.
     pub fn is_quorum(&self, present: &BTreeSet<u64>) -> bool {
         let configs = self.membership.get_joint_config();
-        let has_most =
+        let has_majority =
             |config: &BTreeSet<u64>| config.intersection(present).count() > config.len() / 2;
-        !configs.is_empty() && configs.iter().all(has_most)
+        !configs.is_empty() && configs.iter().all(has_majority)
     }
 
     /// Makes `member`, whose id is a new one, the only voter of a group that has all that is here. Cut short,
@@ -121,12 +121,12 @@ impl SurvivorState {
     ///
     /// # Errors
     /// As the disk.
-    pub async fn begin_anew(
+    pub async fn force_new_cluster(
         &self,
         log: &dyn Log,
         votes: &dyn VoteStore,
         member: &Member,
-        rebirth: Rebirth,
+        plan: RecoveryPlan,
     ) -> io::Result<()> {
         if let Some(end) = self.end
             && log.last() < Some(end)
@@ -137,7 +137,7 @@ impl SurvivorState {
         let vote = vote.map(|bytes| codec::decode_vote(&bytes)).transpose()?;
         let voted = vote.map_or(0, |vote| vote.leader_id.term);
         let last = self.end.map_or(0, |end| end.term).max(voted);
-        let term = 1 + term_in(rebirth.group, rebirth.epoch, last);
+        let term = 1 + term_in(plan.group, plan.epoch, last);
         if term <= last {
             return Err(io::Error::other(format!(
                 "this node has begun to follow group {} in epoch {}: use another one",
@@ -160,7 +160,7 @@ impl SurvivorState {
         };
         votes.save(codec::encode_vote(&vote)).await?;
         write_membership(log, position, std::slice::from_ref(member)).await?;
-        match rebirth.payload {
+        match plan.payload {
             Some(payload) => write_after(log, position, payload).await,
             None => Ok(()),
         }

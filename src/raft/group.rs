@@ -1,8 +1,8 @@
 //! A Raft group's handle: start it, propose to it, read, change its members, ask how it stands.
 
 mod apply_lag;
+mod confirm_leader;
 mod followers;
-mod follows;
 mod install;
 mod membership;
 mod options;
@@ -38,12 +38,12 @@ use crate::log::Log;
 
 use super::pending_io::PendingIo;
 use super::proposals::Proposals;
-use super::types::{LeaderId, Outcome, Place, Proposal, Types};
+use super::types::{LeaderId, PayloadPart, Proposal, ProposalResponder, Types};
 
-pub use followers::MemberCopy;
-pub use follows::Allegiance;
-use follows::Voters;
-pub use membership::{ChangeError, refuse_witnesses};
+pub use confirm_leader::CurrentVote;
+use confirm_leader::Voters;
+pub use followers::MemberProgress;
+pub use membership::{ChangeError, too_many_witnesses};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
 pub(super) use start::{append, write_membership};
@@ -103,53 +103,57 @@ impl Group {
             return Err(Unavailable::Stopping);
         }
         if self.proposals.is_poisoned() {
-            return Err(self.down());
+            return Err(self.stop_reason());
         }
-        if self.vote_state.handing_over.get() {
+        if self.vote_state.is_transferring.get() {
             return Err(Unavailable::NoLeader);
         }
-        let (mut payload, mut place) = (payload, Place::Whole);
+        let (mut payload, mut kind) = (payload, PayloadPart::Unsplit);
         while payload.len() > PROPOSAL_PART_BYTES {
-            place = match place {
-                Place::Whole => Place::First,
-                _ => Place::Next,
+            kind = match kind {
+                PayloadPart::Unsplit => PayloadPart::First,
+                _ => PayloadPart::Next,
             };
             let part = Proposal {
                 payload: payload.split_to(PROPOSAL_PART_BYTES),
                 sync,
-                place,
+                part: kind,
             };
-            self.hand_over_part(term, part, Outcome::of_part())?;
+            self.submit_part(term, part, ProposalResponder::for_part())?;
         }
         let last = Proposal {
             payload,
             sync,
-            place: match place {
-                Place::Whole => Place::Whole,
-                _ => Place::Last,
+            part: match kind {
+                PayloadPart::Unsplit => PayloadPart::Unsplit,
+                _ => PayloadPart::Last,
             },
         };
-        self.hand_over_part(term, last, Outcome::new(tag, self.proposals.clone()))
+        self.submit_part(
+            term,
+            last,
+            ProposalResponder::new(tag, self.proposals.clone()),
+        )
     }
 
     /// Puts one entry into the core's queue.
-    fn hand_over_part(
+    fn submit_part(
         &self,
         term: u64,
         proposal: Proposal,
-        outcome: Outcome,
+        outcome: ProposalResponder,
     ) -> Result<(), Unavailable> {
         let node_id = *self.raft.node_id();
         // The future does nothing but put the proposal into the core's queue: it is ready at its
         // first poll, or the queue is full.
-        let handed_over = self.proposals.hand_over(|| {
+        let submitted = self.proposals.while_submitting(|| {
             let write = self.raft.write(proposal).responder(outcome);
             let write = write.with_leader(LeaderId { term, node_id });
             write.into_future().now_or_never()
         });
-        match handed_over {
+        match submitted {
             Some(Ok(())) => Ok(()),
-            Some(Err(fatal)) => Err(self.explain(&fatal)),
+            Some(Err(fatal)) => Err(self.map_fatal(&fatal)),
             None => Err(Unavailable::Busy("too many proposals in flight")),
         }
     }
@@ -166,12 +170,12 @@ impl Group {
     /// Where the group stopped instead.
     pub async fn wait_leader_and_recovered(&self) -> Result<(), Unavailable> {
         let wait = self.raft.wait(None);
-        let led = wait.metrics(|now| now.current_leader.is_some(), "a leader is known");
-        led.await.map_err(|_| self.down())?;
+        let has_leader = wait.metrics(|now| now.current_leader.is_some(), "a leader is known");
+        has_leader.await.map_err(|_| self.stop_reason())?;
         // A node whose whole log is in its checkpoint counts as recovered without any leader: this
         // alone would not do.
         let recovered = self.raft.wait_for_recovery(None).await;
-        recovered.map(|_metrics| ()).map_err(|_| self.down())
+        recovered.map(|_metrics| ()).map_err(|_| self.stop_reason())
     }
 
     /// Has the applier complete a checkpoint, then forgets the log that it covers.
@@ -183,12 +187,12 @@ impl Group {
     /// Where the checkpoint could not be completed: the log stays, the group goes on.
     pub async fn checkpoint(&self) -> io::Result<CheckpointMeta> {
         let applied = self.raft.metrics().borrow_watched().last_applied;
-        let applied = self.proposals.whole.get().or(applied);
+        let applied = self.proposals.last_complete.get().or(applied);
         let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED))?;
         let meta = self.applier.build_checkpoint(applied.into()).await?;
         // A group that stopped meanwhile purges nothing; the checkpoint stands all the same.
         self.raft.trigger().snapshot().await.ok();
-        self.forget_log(meta.position.index).await;
+        self.start_purge(meta.position.index).await;
         Ok(meta)
     }
 
@@ -210,21 +214,21 @@ impl Group {
     /// no longer used once this resolves; syncing the log is left to its owner.
     pub async fn stop(&self) {
         self.stopping.set(true);
-        self.voters.let_go();
+        self.voters.close();
         self.shut_down_core().await;
     }
 
     /// The reason why nothing can be proposed any more.
-    fn down(&self) -> Unavailable {
+    fn stop_reason(&self) -> Unavailable {
         match self.failure() {
-            Some(why) => Unavailable::Poisoned(why),
+            Some(reason) => Unavailable::Poisoned(reason),
             None => Unavailable::Stopping,
         }
     }
 
-    fn explain(&self, fatal: &RaftFatal<Types>) -> Unavailable {
+    fn map_fatal(&self, fatal: &RaftFatal<Types>) -> Unavailable {
         match (self.proposals.poisoned(), fatal) {
-            (Some(why), _) => Unavailable::Poisoned(why),
+            (Some(reason), _) => Unavailable::Poisoned(reason),
             (None, RaftFatal::Stopped) => Unavailable::Stopping,
             (None, fatal) => Unavailable::Poisoned(fatal.to_string()),
         }

@@ -41,20 +41,20 @@ pub fn epoch_of(term: u64) -> u32 {
 /// The term of `group` in `epoch` that is [shown](shown_term) as `term` is.
 pub fn term_in(group: u16, epoch: u32, term: u64) -> u64 {
     assert!(epoch <= EPOCH_MAX, "epoch {epoch} is out of range");
-    (u64::from(epoch) * GROUPS + u64::from(group)) * TERMS_PER_GROUP + shown_term(term)
+    (u64::from(epoch) * GROUPS + u64::from(group)) * TERMS_PER_GROUP + display_term(term)
 }
 
 /// A term as people see it: without its group.
-pub fn shown_term(term: u64) -> u64 {
+pub fn display_term(term: u64) -> u64 {
     term % TERMS_PER_GROUP
 }
 
 /// Keeps this node's vote from a member of the group that it has left, which would adopt the term.
 ///
 /// # Errors
-/// `own` is of a later group than `sender`.
-pub(super) fn hide_later_group(sender: Vote, own: Vote) -> io::Result<()> {
-    match own.leader_id.term / TERMS_PER_GROUP > sender.leader_id.term / TERMS_PER_GROUP {
+/// `local` is of a later group than `sender`.
+pub(super) fn hide_later_group(sender: Vote, local: Vote) -> io::Result<()> {
+    match local.leader_id.term / TERMS_PER_GROUP > sender.leader_id.term / TERMS_PER_GROUP {
         true => Err(io::Error::other("this node has left the group in a split")),
         false => Ok(()),
     }
@@ -114,8 +114,9 @@ impl Split {
 
 /// Whether the membership of a checkpoint has nodes that leave. No checkpoint may: a node that installed it would
 /// never meet the split entry.
-pub fn is_splitting(kept: &[u8]) -> bool {
-    codec::decode_kept(kept).is_ok_and(|kept| leaving_group(kept.membership()).is_some())
+pub fn is_splitting(stored: &[u8]) -> bool {
+    codec::decode_stored_membership(stored)
+        .is_ok_and(|stored| leaving_group(stored.membership()).is_some())
 }
 
 pub(super) fn leaving_group(membership: &Membership) -> Option<Destination> {

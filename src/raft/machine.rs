@@ -17,7 +17,7 @@ use super::codec;
 use super::lineage::Split;
 use super::proposals::Proposals;
 use super::runtime::JoinError;
-use super::types::{Entry, LeaderId, LogId, Node, Place, StoredMembership, Types};
+use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, Types};
 use crate::log::Position;
 
 type Meta = SnapshotMeta<LeaderId, u64, Node>;
@@ -47,9 +47,9 @@ impl Machine {
             proposals,
         };
         if let Some(checkpoint) = machine.applier.checkpoint() {
-            machine.membership = codec::decode_kept(&checkpoint.membership)?;
+            machine.membership = codec::decode_stored_membership(&checkpoint.membership)?;
             machine.applied = Some(checkpoint.position.into());
-            machine.proposals.whole.set(machine.applied);
+            machine.proposals.last_complete.set(machine.applied);
         }
         Ok(machine)
     }
@@ -58,22 +58,22 @@ impl Machine {
         let position = Position::from(entry.log_id);
         self.applied = Some(entry.log_id);
         if let EntryPayload::Normal(proposal) = &entry.payload
-            && matches!(proposal.place, Place::First | Place::Next)
+            && matches!(proposal.part, PayloadPart::First | PayloadPart::Next)
         {
-            if proposal.place == Place::First {
+            if proposal.part == PayloadPart::First {
                 self.parts.clear();
             }
             self.parts.push(proposal.payload.clone());
             return self.applier.part(position);
         }
-        self.proposals.whole.set(self.applied);
+        self.proposals.last_complete.set(self.applied);
         let mut parts = std::mem::take(&mut self.parts);
         match entry.payload {
-            EntryPayload::Normal(proposal) if proposal.place == Place::Last => {
+            EntryPayload::Normal(proposal) if proposal.part == PayloadPart::Last => {
                 parts.push(proposal.payload);
                 self.applier.apply(position, tag, parts.concat().into());
             }
-            EntryPayload::Normal(proposal) if proposal.place == Place::Nothing => {
+            EntryPayload::Normal(proposal) if proposal.part == PayloadPart::IdOnly => {
                 self.applier.skip(position, None);
             }
             EntryPayload::Normal(proposal) => {
@@ -85,10 +85,10 @@ impl Machine {
                 let before = (term, self.membership.membership());
                 let split = Split::of(before, entry.log_id, &membership);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                let kept = codec::encode_kept(&self.membership);
+                let stored = codec::encode_stored_membership(&self.membership);
                 match split {
-                    None => self.applier.skip(position, Some(kept)),
-                    Some(split) => self.applier.split(position, kept, split),
+                    None => self.applier.skip(position, Some(stored)),
+                    Some(split) => self.applier.split(position, stored, split),
                 }
             }
         }
@@ -108,7 +108,7 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            while !self.applier.has_room() {
+            while !self.applier.has_capacity() {
                 self.applier.wait_for_capacity().await?;
             }
             let tag = responder
@@ -134,7 +134,7 @@ impl RaftStateMachine<Types> for Machine {
             return None;
         }
         let build_at = if force {
-            self.proposals.whole.get()
+            self.proposals.last_complete.get()
         } else {
             None
         };
@@ -147,13 +147,13 @@ impl RaftStateMachine<Types> for Machine {
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
         CheckpointBuilder {
             applier: self.applier.clone(),
-            build_at: self.proposals.whole.get(),
+            build_at: self.proposals.last_complete.get(),
         }
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, chunks: Chunks) -> io::Result<()> {
         let position = meta.last_log_id.map(Position::from).unwrap_or_default();
-        let membership = codec::encode_kept(&meta.last_membership);
+        let membership = codec::encode_stored_membership(&meta.last_membership);
         let checkpoint = CheckpointMeta {
             position,
             membership,
@@ -162,7 +162,7 @@ impl RaftStateMachine<Types> for Machine {
         installed.inspect_err(|error| self.proposals.poison(error))?;
         self.applied = meta.last_log_id;
         self.parts.clear();
-        self.proposals.whole.set(self.applied);
+        self.proposals.last_complete.set(self.applied);
         self.membership = meta.last_membership.clone();
         Ok(())
     }
@@ -208,7 +208,7 @@ fn checkpoint(meta: &CheckpointMeta, chunks: Chunks) -> io::Result<Checkpoint> {
     Ok(Snapshot {
         meta: SnapshotMeta {
             last_log_id: Some(meta.position.into()),
-            last_membership: codec::decode_kept(&meta.membership)?,
+            last_membership: codec::decode_stored_membership(&meta.membership)?,
         },
         snapshot: chunks,
     })

@@ -57,17 +57,17 @@ mod types;
 mod wire;
 
 pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
-pub use force_new_cluster::{Rebirth, SurvivorState};
+pub use force_new_cluster::{RecoveryPlan, SurvivorState};
 pub use group::{
-    Allegiance, ChangeError, Group, GroupOptions, Leadership, Member, MemberCopy, MemberState,
-    NOTHING_APPLIED, Role, State, Status, refuse_witnesses,
+    ChangeError, CurrentVote, Group, GroupOptions, Leadership, Member, MemberProgress, MemberState,
+    NOTHING_APPLIED, Role, State, Status, too_many_witnesses,
 };
 pub use lineage::{
-    Destination, EPOCH_MAX, Split, epoch_of, group_of, is_splitting, shown_term, term_in,
+    Destination, EPOCH_MAX, Split, display_term, epoch_of, group_of, is_splitting, term_in,
 };
 pub use network::{
     Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
-    TransportCounters, TransportOptions, answer,
+    TransportCounters, TransportOptions, response,
 };
 
 /// Allocates the tables that openraft's histograms share, once for the process: 26 MB in a build without the patch

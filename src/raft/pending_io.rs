@@ -16,7 +16,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use super::types::{LogId, Vote};
-use crate::rt::Moment;
+use crate::rt::CoreInstant;
 
 /// Shared by the log store, its completion callbacks and the group.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct PendingIo {
     /// Oldest first, which is the order in which they complete.
     appends: RefCell<VecDeque<Append>>,
     /// When storage last made progress; `None` while nothing is pending.
-    progress: Cell<Option<Moment>>,
+    progress: Cell<Option<CoreInstant>>,
     is_blocked: Cell<bool>,
     is_aborted: Cell<bool>,
     core: Cell<Option<Waker>>,
@@ -89,8 +89,8 @@ impl PendingIo {
         let mut write = pin!(write);
         let result = poll_fn(|context| {
             if self.is_aborted.get() {
-                let why = "shut down while waiting for the disk";
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::Interrupted, why)));
+                let reason = "shut down while waiting for the disk";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::Interrupted, reason)));
             }
             self.core.set(Some(context.waker().clone()));
             write.as_mut().poll(context)
@@ -125,13 +125,13 @@ impl PendingIo {
 
     fn start_clock(&self) {
         if self.progress.get().is_none() {
-            self.progress.set(Some(Moment::now()));
+            self.progress.set(Some(CoreInstant::now()));
         }
     }
 
     fn restart_clock(&self) {
         let is_busy = self.is_blocked.get() || !self.appends.borrow().is_empty();
-        self.progress.set(is_busy.then(Moment::now));
+        self.progress.set(is_busy.then(CoreInstant::now));
     }
 
     fn wake_core(&self) {

@@ -119,7 +119,7 @@ pub(crate) fn report(promise: Promise) {
 }
 
 /// Reports a positive answer to the sender of `vote`, for its log up to `last`.
-pub(super) fn report_answer(vote: Vote, last: Option<LogId>) {
+pub(super) fn report_ack(vote: Vote, last: Option<LogId>) {
     report(Promise::Vote((vote.leader_id.term, vote.leader_id.node_id)));
     if let Some(last) = last {
         report(Promise::Replicated(last.into()));
@@ -134,7 +134,7 @@ pub(super) fn is_first_append(records: &[Record]) -> bool {
 
 /// The request as a voter sees it: with [`Bug::VoteForShorterLog`], from the longest possible log.
 pub(super) fn vote_request(mut request: VoteRequest<Types>) -> VoteRequest<Types> {
-    if sim::has(Bug::VoteForShorterLog) {
+    if sim::has_bug(Bug::VoteForShorterLog) {
         request.last_log_id = Some(LogId::new(request.vote.leader_id, 0));
     }
     request

@@ -16,9 +16,9 @@ pub(super) struct Proposals {
     /// Why storage can no longer be trusted, from the first failure on.
     poison: RefCell<Option<String>>,
     /// The last entry that left no large one half applied.
-    pub(super) whole: Cell<Option<LogId>>,
+    pub(super) last_complete: Cell<Option<LogId>>,
     /// Set while a proposal is handed over: the caller is told the outcome by value then.
-    handing_over: Cell<bool>,
+    is_submitting: Cell<bool>,
 }
 
 impl Proposals {
@@ -27,8 +27,8 @@ impl Proposals {
             applier,
             committed: RefCell::new(VecDeque::new()),
             poison: RefCell::new(None),
-            whole: Cell::new(None),
-            handing_over: Cell::new(false),
+            last_complete: Cell::new(None),
+            is_submitting: Cell::new(false),
         })
     }
 
@@ -53,26 +53,26 @@ impl Proposals {
     }
 
     /// Tells the applier that `tag` will not be applied, or that nobody knows.
-    pub(super) fn failed(&self, tag: u64, why: Unavailable) {
-        if !self.handing_over.get() {
-            self.applier.failed(tag, why);
+    pub(super) fn failed(&self, tag: u64, reason: Unavailable) {
+        if !self.is_submitting.get() {
+            self.applier.failed(tag, reason);
         }
     }
 
-    /// Runs `hand_over`, during which a dropped proposal is not reported to the applier.
-    pub(super) fn hand_over<T>(&self, hand_over: impl FnOnce() -> T) -> T {
-        self.handing_over.set(true);
-        let result = hand_over();
-        self.handing_over.set(false);
+    /// Runs `submit`, during which a dropped proposal is not reported to the applier.
+    pub(super) fn while_submitting<T>(&self, submit: impl FnOnce() -> T) -> T {
+        self.is_submitting.set(true);
+        let result = submit();
+        self.is_submitting.set(false);
         result
     }
 
     /// Remembers the first reason for which storage failed.
-    pub(super) fn poison(&self, why: &dyn std::fmt::Display) {
+    pub(super) fn poison(&self, reason: &dyn std::fmt::Display) {
         let mut poison = self.poison.borrow_mut();
         if poison.is_none() {
-            tracing::error!("the log can no longer be trusted: {why}");
-            *poison = Some(why.to_string());
+            tracing::error!("the log can no longer be trusted: {reason}");
+            *poison = Some(reason.to_string());
         }
     }
 

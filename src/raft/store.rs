@@ -51,8 +51,8 @@ impl LogStore {
         proposals: Rc<Proposals>,
         is_witness: bool,
     ) -> io::Result<Self> {
-        let kept = votes.read().await?;
-        let vote = kept.map(|bytes| codec::decode_vote(&bytes)).transpose()?;
+        let stored = votes.read().await?;
+        let vote = stored.map(|bytes| codec::decode_vote(&bytes)).transpose()?;
         Ok(LogStore {
             log,
             votes,
@@ -69,7 +69,7 @@ impl LogStore {
     }
 
     /// The vote that was saved last: nobody has heard of a later one.
-    pub(super) fn kept_vote(&self) -> Rc<Cell<Option<Vote>>> {
+    pub(super) fn saved_vote(&self) -> Rc<Cell<Option<Vote>>> {
         self.vote.clone()
     }
 
@@ -102,16 +102,16 @@ impl LogStore {
     async fn drain_appends(&self) -> io::Result<()> {
         self.pending.drained().await;
         match self.proposals.poisoned() {
-            Some(why) => Err(io::Error::other(why)),
+            Some(reason) => Err(io::Error::other(reason)),
             None => Ok(()),
         }
     }
 
     /// Why a part of `range` behind the log's end is not there, where storage has failed.
-    fn refused_behind(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
-        let why = self.proposals.poisoned()?;
+    fn error_past_end(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
+        let reason = self.proposals.poisoned()?;
         let text = format!(
-            "the log ends before {} and accepts no writes: {why}",
+            "the log ends before {} and accepts no writes: {reason}",
             range.end
         );
         (end < range.end && !range.is_empty()).then(|| io::Error::other(text))
@@ -163,7 +163,7 @@ impl RaftLogReader<Types> for LogStore {
     {
         let mut range = half_open(&range);
         let end = self.log.last().map_or(0, |last| last.index + 1);
-        let refused = self.refused_behind(end, &range);
+        let refused = self.error_past_end(end, &range);
         range.end = range.end.min(end);
         let slices = stream::try_unfold(
             (self.clone(), range),
@@ -172,7 +172,7 @@ impl RaftLogReader<Types> for LogStore {
                     return Ok(None);
                 }
                 let records = store.read(range.clone(), APPLY_READ_BYTES).await?;
-                let rest = rest_behind(&records, &range)?;
+                let rest = remaining_range(&records, &range)?;
                 runtime::yield_if_needed().await;
                 Ok(Some((records, (store, rest))))
             },
@@ -205,12 +205,12 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let save = async {
             #[cfg(feature = "sim")]
-            if crate::rt::sim::has(crate::rt::sim::Bug::VoteOvertakesAppends) {
+            if crate::rt::sim::has_bug(crate::rt::sim::Bug::VoteOvertakesAppends) {
                 return self.votes.save(codec::encode_vote(vote)).await;
             }
             self.drain_appends().await?;
             #[cfg(feature = "sim")]
-            if crate::rt::sim::has(crate::rt::sim::Bug::VoteSavedInBackground) {
+            if crate::rt::sim::has_bug(crate::rt::sim::Bug::VoteSavedInBackground) {
                 let (votes, vote) = (self.votes.clone(), codec::encode_vote(vote));
                 crate::rt::spawn(async move { drop(votes.save(vote).await) });
                 return Ok(());
@@ -242,7 +242,7 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let entries = entries.into_iter().map(|mut entry| {
             if self.is_witness {
-                types::without_data(&mut entry);
+                types::strip_payload(&mut entry);
             }
             entry
         });
@@ -252,7 +252,7 @@ impl RaftLogStorage<Types> for LogStore {
             return Ok(());
         };
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::LeaderCountsPendingAppend)
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaderCountsPendingAppend)
             && super::probe::is_first_append(&records)
         {
             self.log.append(records, Box::new(drop));
@@ -281,7 +281,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let index = |id: Option<LogId>| id.map(|id| id.index);
-        let committed = self.committed.max(self.proposals.whole.get());
+        let committed = self.committed.max(self.proposals.last_complete.get());
         assert!(
             index(last) >= index(committed),
             "truncation after {last:?} would remove committed entry {committed:?}: the leader lacks \
@@ -304,7 +304,7 @@ impl RaftLogStorage<Types> for LogStore {
 
 /// The part of `range` that `records` leave to be read. They have to begin where it does and leave
 /// no hole: openraft takes a short stream for a whole one.
-fn rest_behind(records: &[Record], range: &Range<u64>) -> io::Result<Range<u64>> {
+fn remaining_range(records: &[Record], range: &Range<u64>) -> io::Result<Range<u64>> {
     let indexes = records.iter().map(|record| record.position.index);
     if records.is_empty() || !indexes.eq((range.start..range.end).take(records.len())) {
         let text = format!("the log has a gap in {range:?}");
@@ -347,7 +347,7 @@ mod tests {
     }
 
     /// Indexes of what a range gives, and its error.
-    async fn given(store: &mut LogStore, range: Range<u64>) -> (Vec<u64>, Option<String>) {
+    async fn read_indexes(store: &mut LogStore, range: Range<u64>) -> (Vec<u64>, Option<String>) {
         let mut stream = std::pin::pin!(store.entries_stream(range).await);
         let mut indexes = Vec::new();
         loop {
@@ -360,24 +360,24 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_log_refused_is_an_error_to_who_would_apply_it() {
+    fn reading_entries_that_a_failed_log_rejected_is_an_error() {
         Glommio::run(async {
             let log = MemoryLog::new();
             let proposals = Proposals::new(TestApplier::new());
             let opened = LogStore::open(log.clone(), MemoryVotes::new(), proposals, false).await;
             let mut store = opened.expect("an empty store");
-            let kept = store.blocking_append((0..3).map(entry)).await;
-            kept.expect("it is kept");
-            assert_eq!(given(&mut store, 0..9).await, (vec![0, 1, 2], None));
+            let stored = store.blocking_append((0..3).map(entry)).await;
+            stored.expect("it is kept");
+            assert_eq!(read_indexes(&mut store, 0..9).await, (vec![0, 1, 2], None));
 
             log.poison("disk full");
             let refused = store.blocking_append([entry(3)]).await;
             refused.expect_err("it is refused");
-            assert_eq!(given(&mut store, 1..3).await, (vec![1, 2], None));
-            let (indexes, error) = given(&mut store, 2..4).await;
+            assert_eq!(read_indexes(&mut store, 1..3).await, (vec![1, 2], None));
+            let (indexes, error) = read_indexes(&mut store, 2..4).await;
             assert_eq!(indexes, [2]);
             assert!(error.expect("an end").contains("disk full"));
-            let (indexes, error) = given(&mut store, 3..4).await;
+            let (indexes, error) = read_indexes(&mut store, 3..4).await;
             assert!(indexes.is_empty() && error.is_some(), "{error:?}");
         });
     }

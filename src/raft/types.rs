@@ -41,7 +41,7 @@ pub(super) const KIND_FIRST: u8 = 30;
 pub(super) const KIND_NEXT: u8 = 31;
 pub(super) const KIND_LAST: u8 = 32;
 /// A record of what was proposed, as a witness keeps it: its place in the log, and nothing of what it says.
-pub(super) const KIND_PLACE: u8 = 52;
+pub(super) const KIND_ID_ONLY: u8 = 52;
 
 /// What a membership keeps of a node beside its id and its vote: a [`Member`] without the id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl RaftTypeConfig for Types {
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = Glommio;
-    type Responder<T: 'static> = Outcome;
+    type Responder<T: 'static> = ProposalResponder;
     type Batch<T: 'static> = Vec<T>;
     type ErrorSource = BoxedErrorSource;
 }
@@ -104,26 +104,26 @@ pub(super) struct Proposal {
     pub payload: Bytes,
     /// Whether it counts here only once it is on disk.
     pub sync: bool,
-    pub place: Place,
+    pub part: PayloadPart,
 }
 
 /// Which part of what was proposed an entry holds. The parts follow each other in the log, or the last one is
 /// not there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    Whole,
+pub(super) enum PayloadPart {
+    Unsplit,
     First,
     Next,
     Last,
     /// None: a witness has the place alone.
-    Nothing,
+    IdOnly,
 }
 
 /// The entry as a witness gets and keeps it. Who belongs to the group is all that it has to know.
-pub(super) fn without_data(entry: &mut Entry) {
+pub(super) fn strip_payload(entry: &mut Entry) {
     if let EntryPayload::Normal(proposal) = &mut entry.payload {
         proposal.payload = Bytes::new();
-        proposal.place = Place::Nothing;
+        proposal.part = PayloadPart::IdOnly;
     }
 }
 
@@ -160,8 +160,8 @@ impl From<Position> for LogId {
 }
 
 /// Whether only a witness can take the entry.
-pub(super) fn is_without_data(entry: &Entry) -> bool {
-    matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.place == Place::Nothing)
+pub(super) fn is_stripped(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.part == PayloadPart::IdOnly)
 }
 
 /// The entry as the log keeps it. The payload is shared, not copied.
@@ -169,12 +169,12 @@ pub(super) fn record(entry: Entry) -> Record {
     let (kind, sync, payload) = match entry.payload {
         EntryPayload::Blank => (KIND_BLANK, true, Bytes::new()),
         EntryPayload::Normal(proposal) => {
-            let kind = match proposal.place {
-                Place::Whole => KIND_NORMAL,
-                Place::First => KIND_FIRST,
-                Place::Next => KIND_NEXT,
-                Place::Last => KIND_LAST,
-                Place::Nothing => KIND_PLACE,
+            let kind = match proposal.part {
+                PayloadPart::Unsplit => KIND_NORMAL,
+                PayloadPart::First => KIND_FIRST,
+                PayloadPart::Next => KIND_NEXT,
+                PayloadPart::Last => KIND_LAST,
+                PayloadPart::IdOnly => KIND_ID_ONLY,
             };
             (kind, proposal.sync, proposal.payload)
         }
@@ -195,20 +195,20 @@ pub(super) fn record(entry: Entry) -> Record {
 /// # Errors
 /// `InvalidData` where its kind or its membership is not one that this version writes.
 pub(super) fn entry(record: Record) -> io::Result<Entry> {
-    let normal = |place| {
+    let normal = |part| {
         EntryPayload::Normal(Proposal {
             payload: record.payload.clone(),
             sync: record.sync,
-            place,
+            part,
         })
     };
     let payload = match record.kind {
         KIND_BLANK => EntryPayload::Blank,
-        KIND_NORMAL => normal(Place::Whole),
-        KIND_FIRST => normal(Place::First),
-        KIND_NEXT => normal(Place::Next),
-        KIND_LAST => normal(Place::Last),
-        KIND_PLACE => normal(Place::Nothing),
+        KIND_NORMAL => normal(PayloadPart::Unsplit),
+        KIND_FIRST => normal(PayloadPart::First),
+        KIND_NEXT => normal(PayloadPart::Next),
+        KIND_LAST => normal(PayloadPart::Last),
+        KIND_ID_ONLY => normal(PayloadPart::IdOnly),
         KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode_membership(&record.payload)?),
         kind => {
             let text = format!(
@@ -226,30 +226,30 @@ pub(super) fn entry(record: Record) -> io::Result<Entry> {
 /// Whichever way openraft lets go of it, exactly one of these happens: its tag goes with the
 /// applied entry, or [`Proposals::failed`] is told. Dropping it unanswered (a core that stopped)
 /// counts as lost sight of.
-pub(super) struct Outcome {
+pub(super) struct ProposalResponder {
     tag: u64,
     /// Taken once the outcome is known.
     proposals: Option<Rc<Proposals>>,
 }
 
-impl Outcome {
+impl ProposalResponder {
     pub(super) fn new(tag: u64, proposals: Rc<Proposals>) -> Self {
-        Outcome {
+        ProposalResponder {
             tag,
             proposals: Some(proposals),
         }
     }
 
     /// Of a part that stands for nothing by itself: the last one tells how it ended.
-    pub(super) fn of_part() -> Self {
-        Outcome {
+    pub(super) fn for_part() -> Self {
+        ProposalResponder {
             tag: 0,
             proposals: None,
         }
     }
 }
 
-impl<T: 'static> Responder<Types, T> for Outcome {
+impl<T: 'static> Responder<Types, T> for ProposalResponder {
     fn on_commit(&mut self, id: LogId) {
         if let Some(proposals) = &self.proposals {
             proposals.committed(id.index, self.tag);
@@ -269,7 +269,7 @@ impl<T: 'static> Responder<Types, T> for Outcome {
     }
 }
 
-impl Drop for Outcome {
+impl Drop for ProposalResponder {
     fn drop(&mut self) {
         if let Some(proposals) = self.proposals.take() {
             proposals.failed(self.tag, Unavailable::Uncertain);

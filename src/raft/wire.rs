@@ -41,7 +41,7 @@ fn put_log_id(out: &mut Vec<u8>, id: LogId) {
     out.put_u64_le(id.index);
 }
 
-fn put_maybe(out: &mut Vec<u8>, id: Option<LogId>) {
+fn put_optional_log_id(out: &mut Vec<u8>, id: Option<LogId>) {
     out.put_u8(id.is_some().into());
     if let Some(id) = id {
         put_log_id(out, id);
@@ -62,7 +62,7 @@ fn log_id(fields: &mut Fields) -> io::Result<LogId> {
     Ok(LogId::new(leader_id, fields.u64()?))
 }
 
-fn maybe(fields: &mut Fields) -> io::Result<Option<LogId>> {
+fn optional_log_id(fields: &mut Fields) -> io::Result<Option<LogId>> {
     fields.flag()?.then(|| log_id(fields)).transpose()
 }
 
@@ -80,8 +80,8 @@ fn vote(fields: &mut Fields) -> io::Result<Vote> {
 
 pub(super) fn put_append(out: &mut Vec<u8>, request: &AppendEntriesRequest<Types>) {
     put_vote(out, &request.vote);
-    put_maybe(out, request.prev_log_id);
-    put_maybe(out, request.leader_commit);
+    put_optional_log_id(out, request.prev_log_id);
+    put_optional_log_id(out, request.leader_commit);
     out.put_u32_le(request.entries.len() as u32);
     for entry in &request.entries {
         put_log_id(out, entry.log_id);
@@ -107,11 +107,11 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
 ///
 /// # Errors
 /// `InvalidData` where the bytes are no such request.
-pub(super) fn append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<Types>> {
-    let mut fields = Fields::of(bytes, "append request");
+pub(super) fn decode_append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<Types>> {
+    let mut fields = Fields::new(bytes, "append request");
     let vote = vote(&mut fields)?;
-    let prev_log_id = maybe(&mut fields)?;
-    let leader_commit = maybe(&mut fields)?;
+    let prev_log_id = optional_log_id(&mut fields)?;
+    let leader_commit = optional_log_id(&mut fields)?;
     let count = fields.u32()?;
     let mut entries = Vec::new();
     let mut last = prev_log_id;
@@ -151,12 +151,12 @@ fn entry(fields: &mut Fields, bytes: &Bytes, id: LogId) -> io::Result<Entry> {
     })
 }
 
-pub(super) fn put_appended(out: &mut Vec<u8>, answer: &AppendEntriesResponse<Types>) {
-    match answer {
+pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesResponse<Types>) {
+    match response {
         AppendEntriesResponse::Success => out.put_u8(0),
         AppendEntriesResponse::PartialSuccess(id) => {
             out.put_u8(1);
-            put_maybe(out, *id);
+            put_optional_log_id(out, *id);
         }
         AppendEntriesResponse::Conflict => out.put_u8(2),
         AppendEntriesResponse::HigherVote(vote) => {
@@ -168,55 +168,55 @@ pub(super) fn put_appended(out: &mut Vec<u8>, answer: &AppendEntriesResponse<Typ
 
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
-pub(super) fn appended(bytes: &[u8]) -> io::Result<AppendEntriesResponse<Types>> {
-    let mut fields = Fields::of(bytes, "append reply");
-    let answer = match fields.u8()? {
+pub(super) fn decode_append_response(bytes: &[u8]) -> io::Result<AppendEntriesResponse<Types>> {
+    let mut fields = Fields::new(bytes, "append reply");
+    let response = match fields.u8()? {
         0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(maybe(&mut fields)?),
+        1 => AppendEntriesResponse::PartialSuccess(optional_log_id(&mut fields)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(vote(&mut fields)?),
         _ => return Err(fields.invalid()),
     };
     fields.end()?;
-    Ok(answer)
+    Ok(response)
 }
 
-pub(super) fn put_ask(out: &mut Vec<u8>, request: &VoteRequest<Types>) {
+pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<Types>) {
     put_vote(out, &request.vote);
-    put_maybe(out, request.last_log_id);
+    put_optional_log_id(out, request.last_log_id);
     out.put_u8(request.leadership_transfer.into());
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no such request.
-pub(super) fn ask(bytes: &[u8]) -> io::Result<VoteRequest<Types>> {
-    let mut fields = Fields::of(bytes, "vote request");
-    let mut request = VoteRequest::new(vote(&mut fields)?, maybe(&mut fields)?);
+pub(super) fn decode_vote_request(bytes: &[u8]) -> io::Result<VoteRequest<Types>> {
+    let mut fields = Fields::new(bytes, "vote request");
+    let mut request = VoteRequest::new(vote(&mut fields)?, optional_log_id(&mut fields)?);
     request.leadership_transfer = fields.flag()?;
     fields.end()?;
     Ok(request)
 }
 
-pub(super) fn put_voted(out: &mut Vec<u8>, answer: &VoteResponse<Types>) {
-    put_vote(out, &answer.vote);
-    out.put_u8(answer.vote_granted.into());
-    put_maybe(out, answer.last_log_id);
+pub(super) fn put_vote_response(out: &mut Vec<u8>, response: &VoteResponse<Types>) {
+    put_vote(out, &response.vote);
+    out.put_u8(response.vote_granted.into());
+    put_optional_log_id(out, response.last_log_id);
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
-pub(super) fn voted(bytes: &[u8]) -> io::Result<VoteResponse<Types>> {
-    let mut fields = Fields::of(bytes, "vote reply");
+pub(super) fn decode_vote_response(bytes: &[u8]) -> io::Result<VoteResponse<Types>> {
+    let mut fields = Fields::new(bytes, "vote reply");
     let (vote, granted) = (vote(&mut fields)?, fields.flag()?);
-    let answer = VoteResponse::new(vote, maybe(&mut fields)?, granted);
+    let response = VoteResponse::new(vote, optional_log_id(&mut fields)?, granted);
     fields.end()?;
-    Ok(answer)
+    Ok(response)
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no vote alone.
-pub(super) fn asked_vote(bytes: &[u8]) -> io::Result<Vote> {
-    let mut fields = Fields::of(bytes, "leader query");
+pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
+    let mut fields = Fields::new(bytes, "leader query");
     let vote = vote(&mut fields)?;
     fields.end()?;
     Ok(vote)
@@ -224,31 +224,31 @@ pub(super) fn asked_vote(bytes: &[u8]) -> io::Result<Vote> {
 
 /// # Errors
 /// `InvalidData` where the bytes are neither yes nor no.
-pub(super) fn yes(bytes: &[u8]) -> io::Result<bool> {
-    let mut fields = Fields::of(bytes, "boolean reply");
-    let yes = fields.flag()?;
+pub(super) fn decode_bool(bytes: &[u8]) -> io::Result<bool> {
+    let mut fields = Fields::new(bytes, "boolean reply");
+    let value = fields.flag()?;
     fields.end()?;
-    Ok(yes)
+    Ok(value)
 }
 
 pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<Types>) {
     put_vote(out, request.from_leader());
     out.put_u64_le(*request.to_node_id());
-    put_maybe(out, request.last_log_id().copied());
+    put_optional_log_id(out, request.last_log_id().copied());
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no such request.
-pub(super) fn transfer(bytes: &[u8]) -> io::Result<TransferLeaderRequest<Types>> {
-    let mut fields = Fields::of(bytes, "transfer request");
+pub(super) fn decode_transfer(bytes: &[u8]) -> io::Result<TransferLeaderRequest<Types>> {
+    let mut fields = Fields::new(bytes, "transfer request");
     let (from, to) = (vote(&mut fields)?, fields.u64()?);
-    let request = TransferLeaderRequest::new(from, to, maybe(&mut fields)?);
+    let request = TransferLeaderRequest::new(from, to, optional_log_id(&mut fields)?);
     fields.end()?;
     Ok(request)
 }
 
-pub(super) fn put_transferred(out: &mut Vec<u8>, answer: &TransferLeaderResponse<Types>) {
-    match answer {
+pub(super) fn put_transfer_response(out: &mut Vec<u8>, response: &TransferLeaderResponse<Types>) {
+    match response {
         Ok(()) => out.put_u8(0),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
             out.put_u8(1);
@@ -257,49 +257,49 @@ pub(super) fn put_transferred(out: &mut Vec<u8>, answer: &TransferLeaderResponse
         }
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
             out.put_u8(2);
-            put_maybe(out, *expected);
-            put_maybe(out, *actual);
+            put_optional_log_id(out, *expected);
+            put_optional_log_id(out, *actual);
         }
     }
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
-pub(super) fn transferred(bytes: &[u8]) -> io::Result<TransferLeaderResponse<Types>> {
-    let mut fields = Fields::of(bytes, "transfer reply");
-    let answer = match fields.u8()? {
+pub(super) fn decode_transfer_response(bytes: &[u8]) -> io::Result<TransferLeaderResponse<Types>> {
+    let mut fields = Fields::new(bytes, "transfer reply");
+    let response = match fields.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
             expected: vote(&mut fields)?,
             actual: vote(&mut fields)?,
         }),
         2 => Err(TransferLeaderError::LogNotFlushed {
-            expected: maybe(&mut fields)?,
-            actual: maybe(&mut fields)?,
+            expected: optional_log_id(&mut fields)?,
+            actual: optional_log_id(&mut fields)?,
         }),
         _ => return Err(fields.invalid()),
     };
     fields.end()?;
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
     put_vote(out, vote);
-    put_maybe(out, meta.last_log_id);
-    out.put_slice(&codec::encode_kept(&meta.last_membership));
+    put_optional_log_id(out, meta.last_log_id);
+    out.put_slice(&codec::encode_stored_membership(&meta.last_membership));
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no such announcement, or it is newer than its leader.
-pub(super) fn checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
-    let mut fields = Fields::of(bytes, "checkpoint announcement");
-    let (vote, last_log_id) = (vote(&mut fields)?, maybe(&mut fields)?);
+pub(super) fn decode_checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
+    let mut fields = Fields::new(bytes, "checkpoint announcement");
+    let (vote, last_log_id) = (vote(&mut fields)?, optional_log_id(&mut fields)?);
     // A kept membership may be none at all, but not between nodes.
     let newer = last_log_id.is_some_and(|id| id.leader_id > vote.leader_id);
     if !vote.committed || newer || fields.rest().is_empty() {
         return Err(fields.invalid());
     }
-    let last_membership = codec::decode_kept(fields.rest())?;
+    let last_membership = codec::decode_stored_membership(fields.rest())?;
     let meta = Meta {
         last_log_id,
         last_membership,
@@ -307,17 +307,17 @@ pub(super) fn checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
     Ok((vote, meta))
 }
 
-pub(super) fn put_installed(out: &mut Vec<u8>, answer: &SnapshotResponse<Types>) {
-    put_vote(out, &answer.vote);
+pub(super) fn put_install_response(out: &mut Vec<u8>, response: &SnapshotResponse<Types>) {
+    put_vote(out, &response.vote);
 }
 
 /// # Errors
 /// `InvalidData` where the bytes are no such answer.
-pub(super) fn installed(bytes: &[u8]) -> io::Result<SnapshotResponse<Types>> {
-    let mut fields = Fields::of(bytes, "checkpoint reply");
-    let answer = SnapshotResponse::new(vote(&mut fields)?);
+pub(super) fn decode_install_response(bytes: &[u8]) -> io::Result<SnapshotResponse<Types>> {
+    let mut fields = Fields::new(bytes, "checkpoint reply");
+    let response = SnapshotResponse::new(vote(&mut fields)?);
     fields.end()?;
-    Ok(answer)
+    Ok(response)
 }
 
 #[cfg(test)]

@@ -38,13 +38,13 @@ fn append_request() -> AppendEntriesRequest<Types> {
         EntryPayload::Normal(Proposal {
             payload: Bytes::from(vec![9; 3000]),
             sync: true,
-            place: crate::raft::types::Place::Whole,
+            part: crate::raft::types::PayloadPart::Unsplit,
         }),
         EntryPayload::Membership(membership()),
         EntryPayload::Normal(Proposal {
             payload: Bytes::new(),
             sync: false,
-            place: crate::raft::types::Place::Nothing,
+            part: crate::raft::types::PayloadPart::IdOnly,
         }),
     ];
     let entries = payloads
@@ -59,7 +59,7 @@ fn append_request() -> AppendEntriesRequest<Types> {
     }
 }
 
-fn written(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+fn encoded(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::new();
     write(&mut out);
     Bytes::from(out)
@@ -74,58 +74,60 @@ fn cases() -> Vec<Case> {
         last_membership: StoredMembership::new(Some(id(6, 2)), membership()),
     };
     vec![
-        (written(|out| put_append(out, &append_request())), |bytes| {
-            append(bytes).is_ok()
+        (encoded(|out| put_append(out, &append_request())), |bytes| {
+            decode_append(bytes).is_ok()
         }),
         (
-            written(|out| {
-                let answer = AppendEntriesResponse::PartialSuccess(Some(id(1, 2)));
-                put_appended(out, &answer);
+            encoded(|out| {
+                let response = AppendEntriesResponse::PartialSuccess(Some(id(1, 2)));
+                put_append_response(out, &response);
             }),
-            |bytes| appended(bytes).is_ok(),
+            |bytes| decode_append_response(bytes).is_ok(),
         ),
         (
-            written(|out| put_ask(out, &VoteRequest::new(committed_vote(), Some(id(1, 2))))),
-            |bytes| ask(bytes).is_ok(),
-        ),
-        (
-            written(|out| {
-                put_voted(out, &VoteResponse::new(committed_vote(), None, true));
+            encoded(|out| {
+                put_vote_request(out, &VoteRequest::new(committed_vote(), Some(id(1, 2))))
             }),
-            |bytes| voted(bytes).is_ok(),
+            |bytes| decode_vote_request(bytes).is_ok(),
         ),
         (
-            written(|out| {
+            encoded(|out| {
+                put_vote_response(out, &VoteResponse::new(committed_vote(), None, true));
+            }),
+            |bytes| decode_vote_response(bytes).is_ok(),
+        ),
+        (
+            encoded(|out| {
                 let request = TransferLeaderRequest::new(committed_vote(), 2, Some(id(1, 2)));
                 put_transfer(out, &request);
             }),
-            |bytes| transfer(bytes).is_ok(),
+            |bytes| decode_transfer(bytes).is_ok(),
         ),
         (
-            written(|out| {
+            encoded(|out| {
                 let error = TransferLeaderError::LogNotFlushed {
                     expected: Some(id(1, 2)),
                     actual: None,
                 };
-                put_transferred(out, &Err(error));
+                put_transfer_response(out, &Err(error));
             }),
-            |bytes| transferred(bytes).is_ok(),
+            |bytes| decode_transfer_response(bytes).is_ok(),
         ),
         (
-            written(|out| put_checkpoint(out, &committed_vote(), &meta)),
-            |bytes| checkpoint(bytes).is_ok(),
+            encoded(|out| put_checkpoint(out, &committed_vote(), &meta)),
+            |bytes| decode_checkpoint(bytes).is_ok(),
         ),
         (
-            written(|out| put_installed(out, &SnapshotResponse::new(committed_vote()))),
-            |bytes| installed(bytes).is_ok(),
+            encoded(|out| put_install_response(out, &SnapshotResponse::new(committed_vote()))),
+            |bytes| decode_install_response(bytes).is_ok(),
         ),
     ]
 }
 
 #[test]
-fn requests_come_back_as_they_were() {
+fn requests_round_trip() {
     let request = append_request();
-    let read = append(&written(|out| put_append(out, &request))).unwrap();
+    let read = decode_append(&encoded(|out| put_append(out, &request))).unwrap();
     assert_eq!(read.vote, request.vote);
     assert_eq!(read.prev_log_id, request.prev_log_id);
     assert_eq!(read.leader_commit, request.leader_commit);
@@ -134,38 +136,38 @@ fn requests_come_back_as_they_were() {
     let mut request = VoteRequest::<Types>::new(committed_vote(), None);
     request.leadership_transfer = true;
     assert_eq!(
-        ask(&written(|out| put_ask(out, &request))).unwrap(),
+        decode_vote_request(&encoded(|out| put_vote_request(out, &request))).unwrap(),
         request
     );
 
     let request = TransferLeaderRequest::<Types>::new(committed_vote(), 9, Some(id(3, 4)));
-    let read = transfer(&written(|out| put_transfer(out, &request))).unwrap();
+    let read = decode_transfer(&encoded(|out| put_transfer(out, &request))).unwrap();
     assert_eq!(read, request);
 
     let meta = Meta {
         last_log_id: Some(id(7, 40)),
         last_membership: StoredMembership::new(Some(id(6, 2)), membership()),
     };
-    let bytes = written(|out| put_checkpoint(out, &committed_vote(), &meta));
-    assert_eq!(checkpoint(&bytes).unwrap(), (committed_vote(), meta));
+    let bytes = encoded(|out| put_checkpoint(out, &committed_vote(), &meta));
+    assert_eq!(decode_checkpoint(&bytes).unwrap(), (committed_vote(), meta));
 }
 
 #[test]
-fn answers_come_back_as_they_were() {
-    for answer in [
+fn responses_round_trip() {
+    for response in [
         AppendEntriesResponse::Success,
         AppendEntriesResponse::PartialSuccess(None),
         AppendEntriesResponse::PartialSuccess(Some(id(4, u64::MAX))),
         AppendEntriesResponse::Conflict,
         AppendEntriesResponse::HigherVote(committed_vote()),
     ] {
-        let bytes = written(|out| put_appended(out, &answer));
-        assert_eq!(appended(&bytes).unwrap(), answer);
+        let bytes = encoded(|out| put_append_response(out, &response));
+        assert_eq!(decode_append_response(&bytes).unwrap(), response);
     }
-    let answer = VoteResponse::<Types>::new(committed_vote(), Some(id(1, 1)), false);
-    let bytes = written(|out| put_voted(out, &answer));
-    assert_eq!(voted(&bytes).unwrap(), answer);
-    for answer in [
+    let response = VoteResponse::<Types>::new(committed_vote(), Some(id(1, 1)), false);
+    let bytes = encoded(|out| put_vote_response(out, &response));
+    assert_eq!(decode_vote_response(&bytes).unwrap(), response);
+    for response in [
         Ok(()),
         Err(TransferLeaderError::VoteChanged {
             expected: committed_vote(),
@@ -176,44 +178,44 @@ fn answers_come_back_as_they_were() {
             actual: Some(id(2, 2)),
         }),
     ] {
-        let bytes = written(|out| put_transferred(out, &answer));
-        assert_eq!(transferred(&bytes).unwrap(), answer);
+        let bytes = encoded(|out| put_transfer_response(out, &response));
+        assert_eq!(decode_transfer_response(&bytes).unwrap(), response);
     }
-    let answer = SnapshotResponse::<Types>::new(committed_vote());
-    let bytes = written(|out| put_installed(out, &answer));
-    assert_eq!(installed(&bytes).unwrap(), answer);
+    let response = SnapshotResponse::<Types>::new(committed_vote());
+    let bytes = encoded(|out| put_install_response(out, &response));
+    assert_eq!(decode_install_response(&bytes).unwrap(), response);
 }
 
 #[test]
-fn cuts_are_refused_and_noise_is_survived() {
+fn truncated_messages_are_rejected_and_random_input_does_not_panic() {
     let mut rng = rand::rng();
-    for (bytes, reads) in cases() {
-        assert!(reads(&bytes));
+    for (bytes, decodes) in cases() {
+        assert!(decodes(&bytes));
         for cut in 0..bytes.len() {
-            assert!(!reads(&bytes.slice(..cut)), "cut at {cut}");
+            assert!(!decodes(&bytes.slice(..cut)), "cut at {cut}");
         }
         let mut longer = bytes.to_vec();
         longer.push(0);
-        assert!(!reads(&Bytes::from(longer)));
+        assert!(!decodes(&Bytes::from(longer)));
         for _ in 0..5000 {
             let mut changed = bytes.to_vec();
             for _ in 0..rng.random_range(1..4) {
                 let at = rng.random_range(0..changed.len());
                 changed[at] = rng.random();
             }
-            reads(&Bytes::from(changed));
+            decodes(&Bytes::from(changed));
             let noise: Vec<u8> = (0..rng.random_range(0..80)).map(|_| rng.random()).collect();
-            reads(&Bytes::from(noise));
+            decodes(&Bytes::from(noise));
         }
     }
 }
 
 #[test]
-fn entries_that_do_not_follow_are_refused() {
+fn appends_with_inconsistent_log_ids_are_rejected() {
     let refused = |change: fn(&mut AppendEntriesRequest<Types>)| {
         let mut request = append_request();
         change(&mut request);
-        append(&written(|out| put_append(out, &request))).is_err()
+        decode_append(&encoded(|out| put_append(out, &request))).is_err()
     };
     assert!(refused(|request| request.entries.swap(0, 1)));
     assert!(refused(|request| request.prev_log_id = Some(id(5, 9))));

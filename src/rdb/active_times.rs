@@ -8,9 +8,9 @@
 
 use crate::value::{EncodingLimits, Stream, Value};
 
-use super::kinds::Dialect;
+use super::types::Dialect;
 use super::value::read_value;
-use super::write::{Form, write_value};
+use super::write::{RdbFormat, write_value};
 
 pub(super) const FIELD: &[u8] = b"quorate-active-times";
 
@@ -45,6 +45,6 @@ pub(super) fn merge(content: &[u8], dialect: Dialect, field: &[u8]) -> Option<Ve
         stream.change_group(group, |group| group.set_active(consumer, active_ms));
     }
     let mut merged = Vec::new();
-    write_value(Value::Stream(stream).view(), Form::Exact, &mut merged);
+    write_value(Value::Stream(stream).view(), RdbFormat::Exact, &mut merged);
     Some(merged)
 }

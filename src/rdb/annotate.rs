@@ -71,12 +71,12 @@ impl<W: Write> Write for Annotator<W> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{FileWriter, Form};
+    use super::super::{FileWriter, RdbFormat};
     use super::*;
 
     #[test]
     fn fields_are_inserted_however_the_file_is_split() {
-        let file = |about: &[(&str, &str)]| FileWriter::new(Form::Plain, false, about).finish();
+        let file = |aux: &[(&str, &str)]| FileWriter::new(RdbFormat::Plain, false, aux).finish();
         let input = file(&[("old", "1")]);
         for step in 1..=input.len() {
             let mut annotator = Annotator::new(Vec::new(), &[(b"new", b"text".to_vec())]);

@@ -4,11 +4,11 @@ use crate::value::EncodingLimits;
 
 use super::custom::MODULE;
 use super::file::{Entry, Item};
-use super::kinds::{self, Dialect, Fate};
 use super::reader::put_length;
 use super::receiver::{Loss, Receiver};
+use super::types::{self, Dialect, ReadMode};
 use super::value::read_value;
-use super::write::{EXACT_STREAM, Form};
+use super::write::{EXACT_STREAM, RdbFormat};
 use super::writer::FileWriter;
 
 /// The length prefix with which the reader writes the element count of a part.
@@ -30,7 +30,7 @@ impl Converter {
         Converter {
             receiver,
             dialect,
-            writer: FileWriter::new(Form::For(receiver), true, &[]),
+            writer: FileWriter::new(RdbFormat::For(receiver), true, &[]),
             elements: Vec::new(),
             count: 0,
         }
@@ -46,42 +46,46 @@ impl Converter {
         self.writer.finish()
     }
 
-    /// Converts an item and reports what the receiver cannot hold of it. An [`Item::LeftOut`] is skipped.
+    /// Converts an item and reports what the receiver cannot hold of it. An [`Item::Skipped`] is skipped.
     ///
     /// # Errors
     /// A value that has to be decoded is invalid.
-    pub fn push(&mut self, item: &Item<'_>, lose: &mut dyn FnMut(Loss)) -> Result<(), String> {
+    pub fn push(&mut self, item: &Item<'_>, on_loss: &mut dyn FnMut(Loss)) -> Result<(), String> {
         match item {
-            Item::Entry(entry) => return self.push_part(entry, lose),
-            Item::Library(code) if self.receiver.holds_functions() => self.writer.library(code),
-            Item::Library(_) => lose(Loss::Functions),
-            Item::About(name, value) => self.writer.aux(name, value),
+            Item::Entry(entry) => return self.push_part(entry, on_loss),
+            Item::Library(code) if self.receiver.supports_functions() => self.writer.library(code),
+            Item::Library(_) => on_loss(Loss::Functions),
+            Item::Aux(name, value) => self.writer.aux(name, value),
             _ => {}
         }
         Ok(())
     }
 
-    fn push_part(&mut self, entry: &Entry<'_>, lose: &mut dyn FnMut(Loss)) -> Result<(), String> {
+    fn push_part(
+        &mut self,
+        entry: &Entry<'_>,
+        on_loss: &mut dyn FnMut(Loss),
+    ) -> Result<(), String> {
         let Some((head, count, elements)) = split_part(entry.content, self.dialect) else {
-            return self.push_value(entry, entry.content, lose);
+            return self.push_value(entry, entry.content, on_loss);
         };
         self.count += count;
         self.elements.extend_from_slice(elements);
-        if entry.is_cut {
+        if entry.has_more {
             return Ok(());
         }
         let mut head = head.to_vec();
         put_length(std::mem::take(&mut self.count), &mut head);
         let mut content = std::mem::take(&mut self.elements);
         content.splice(..0, head);
-        self.push_value(entry, &content, lose)
+        self.push_value(entry, &content, on_loss)
     }
 
     fn push_value(
         &mut self,
         entry: &Entry<'_>,
         content: &[u8],
-        lose: &mut dyn FnMut(Loss),
+        on_loss: &mut dyn FnMut(Loss),
     ) -> Result<(), String> {
         let invalid = || format!("invalid value of key '{}'", entry.key.escape_ascii());
         let (&number, body) = content.split_first().ok_or_else(invalid)?;
@@ -92,11 +96,11 @@ impl Converter {
             self.writer
                 .encoded_entry(db, key, expires_at_ms, number, body);
         } else if number == MODULE {
-            lose(Loss::CustomType);
+            on_loss(Loss::CustomType);
         } else {
             let value = read_value(content, self.dialect, &EncodingLimits::default());
             let value = value.ok_or_else(invalid)?;
-            if self.receiver.check(value.view(), lose) {
+            if self.receiver.check(value.view(), on_loss) {
                 self.writer.entry(db, key, expires_at_ms, value.view());
             }
         }
@@ -106,7 +110,8 @@ impl Converter {
 
 /// A part of a collection: what precedes its element count, the count, and the elements. `None`: it is a whole value.
 fn split_part(content: &[u8], dialect: Dialect) -> Option<(&[u8], u64, &[u8])> {
-    let kind = kinds::find(*content.first()?, dialect).filter(|kind| kind.fate == Fate::Parts)?;
+    let kind =
+        types::find(*content.first()?, dialect).filter(|kind| kind.read_mode == ReadMode::Parts)?;
     // Only a timestamp ever stands between the type and the count.
     let (head, rest) = content.split_at_checked(1 + 8 * (kind.shapes.len() - 1))?;
     let (count, elements) = rest.strip_prefix(&[LENGTH_64])?.split_first_chunk()?;

@@ -24,26 +24,26 @@ const STRING: u64 = 5;
 const fn module_id(name: &[u8; 9]) -> u64 {
     let (mut id, mut at) = (0, 0);
     while at < name.len() {
-        let mut place = 0;
-        while MODULE_CHARACTERS[place] != name[at] {
-            place += 1;
+        let mut index = 0;
+        while MODULE_CHARACTERS[index] != name[at] {
+            index += 1;
         }
-        id = id << 6 | place as u64;
+        id = id << 6 | index as u64;
         at += 1;
     }
     id
 }
 
 /// Appends what stands behind the kind.
-pub(super) fn write_own(own: &Custom, out: &mut Vec<u8>) {
+pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
     put_length(MODULE_ID, out);
     put_length(STRING, out);
-    put_string(own.name().as_bytes(), out);
+    put_string(custom.name().as_bytes(), out);
     put_length(NUMBER, out);
-    put_length(u64::from(own.version()), out);
+    put_length(u64::from(custom.version()), out);
     put_length(STRING, out);
     let mut content = Vec::new();
-    own.write(&mut content);
+    custom.write(&mut content);
     put_string(&content, out);
     put_length(0, out);
 }
@@ -63,13 +63,13 @@ fn parts(from: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
 }
 
 /// `None`: it makes no sense, or this process does not know its type.
-pub(super) fn read_own(from: &mut Reader<'_>) -> Option<Custom> {
+pub(super) fn read_custom(from: &mut Reader<'_>) -> Option<Custom> {
     let (name, version, content) = parts(from)?;
     Custom::read(&name, version, &content).ok()
 }
 
 /// Why a payload's content is not taken, where it is an application's value.
-pub fn why_not_own(content: &[u8]) -> Option<String> {
+pub fn custom_load_error(content: &[u8]) -> Option<String> {
     let (kind, rest) = content.split_first()?;
     let (name, version, content) = parts(&mut Reader::new(rest, content.len()))?;
     let read = Custom::read(&name, version, &content);

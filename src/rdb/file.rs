@@ -14,7 +14,7 @@
 //! | 252, 253 | when the next key expires: in ms (8 bytes), in seconds (4) |
 //! | 254 | the number of a database, to which the keys behind it belong |
 //! | 255 | from version 5 on a CRC-64 of all before, 0 for none: the end |
-//! | a kind | a key as a string, its value (`kinds.rs`) |
+//! | a kind | a key as a string, its value (`types.rs`) |
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -22,11 +22,11 @@ use std::io::Read;
 use crate::limits::{BULK_BYTES_MAX, RDB_PART_BYTES};
 
 use super::custom::{MODULE_CHARACTERS, MODULE_ID};
-use super::kinds::{self, Dialect, Fate, Kind, Shape};
 use super::packed::listpack;
 use super::reader::{Reader, put_length};
-use super::source::{Copied, Damage, Source};
+use super::source::{CopyBuffer, RdbError, Source};
 use super::strings::Strings;
+use super::types::{self, Dialect, RdbType, ReadMode, Shape};
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
 /// The kind of a hash that is plain.
@@ -47,16 +47,16 @@ pub struct Entry<'f> {
     /// It goes on what came of this key before: more elements of the same collection.
     pub continues: bool,
     /// More of it comes next.
-    pub is_cut: bool,
+    pub has_more: bool,
 }
 
 /// What has no place here.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct LeftOut<'f> {
+pub struct SkippedEntry<'f> {
     pub db: u64,
     pub key: &'f [u8],
     /// Of what kind it is.
-    pub what: &'f str,
+    pub description: &'f str,
 }
 
 /// What comes next in a file.
@@ -66,18 +66,18 @@ pub enum Item<'f> {
     /// The code of a library of functions.
     Library(&'f [u8]),
     /// A name and a text about the file.
-    About(&'f [u8], &'f [u8]),
-    LeftOut(LeftOut<'f>),
+    Aux(&'f [u8], &'f [u8]),
+    Skipped(SkippedEntry<'f>),
     End,
 }
 
 /// A collection that comes in parts.
-struct Open {
-    kind: &'static Kind,
+struct OpenCollection {
+    kind: &'static RdbType,
     /// Elements that have not come.
-    left: u64,
+    remaining: u64,
     /// Bytes of what stands before them, which each part begins with.
-    head: usize,
+    header_len: usize,
 }
 
 /// Reads a file. What comes is looked at once, and no value needs more room than [`RDB_PART_BYTES`], unless one
@@ -88,19 +88,19 @@ pub struct FileReader<R> {
     version: u16,
     db: u64,
     expires_at_ms: u64,
-    key: Copied,
-    value: Copied,
+    key: CopyBuffer,
+    value: CopyBuffer,
     /// The string that was decoded last.
     name: Vec<u8>,
     text: Vec<u8>,
-    what: String,
-    open: Option<Open>,
+    skip_description: String,
+    open: Option<OpenCollection>,
     /// Those of the stream that comes next.
     active_times: Option<Vec<u8>>,
     /// Names of fields, by the template's number.
     templates: HashMap<u64, Vec<Vec<u8>>>,
     template_bytes: usize,
-    is_through: bool,
+    is_done: bool,
     has_checksum: bool,
 }
 
@@ -109,22 +109,22 @@ impl<R: Read> FileReader<R> {
     ///
     /// # Errors
     /// It is no such file, or of a version that this build does not know.
-    pub fn new(read: R) -> Result<Self, Damage> {
+    pub fn new(read: R) -> Result<Self, RdbError> {
         let mut source = Source::new(read);
         let magic: [u8; 9] = source.array()?;
         let (digits, known) = match &magic {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (&digits[..], REDIS_VERSION_MAX),
             [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (&digits[..], VALKEY_VERSION_MAX),
-            _ => return Err(Damage::At(0, "not an RDB file".into())),
+            _ => return Err(RdbError::Corrupt(0, "not an RDB file".into())),
         };
         let number = std::str::from_utf8(digits).ok();
         let Some(version) = number.and_then(|digits| digits.parse().ok()) else {
-            return Err(Damage::At(0, "invalid RDB version".into()));
+            return Err(RdbError::Corrupt(0, "invalid RDB version".into()));
         };
         let Some(dialect) = Dialect::of(version) else {
-            let what =
+            let message =
                 format!("unsupported RDB version {version}; versions up to {known} are supported");
-            return Err(Damage::Unknown(source.position(), what));
+            return Err(RdbError::Unsupported(source.position(), message));
         };
         Ok(FileReader {
             source,
@@ -132,16 +132,16 @@ impl<R: Read> FileReader<R> {
             version,
             db: 0,
             expires_at_ms: 0,
-            key: Copied::default(),
-            value: Copied::default(),
+            key: CopyBuffer::default(),
+            value: CopyBuffer::default(),
             name: Vec::new(),
             text: Vec::new(),
-            what: String::new(),
+            skip_description: String::new(),
             open: None,
             active_times: None,
             templates: HashMap::new(),
             template_bytes: 0,
-            is_through: false,
+            is_done: false,
             has_checksum: false,
         })
     }
@@ -174,12 +174,12 @@ impl<R: Read> FileReader<R> {
     ///
     /// # Errors
     /// Nothing behind it can be read.
-    pub fn next_item(&mut self) -> Result<Item<'_>, Damage> {
-        if self.is_through {
+    pub fn next_item(&mut self) -> Result<Item<'_>, RdbError> {
+        if self.is_done {
             return Ok(Item::End);
         }
         if self.open.is_some() {
-            self.take_elements()?;
+            self.read_elements()?;
             return Ok(self.entry(true));
         }
         loop {
@@ -204,7 +204,7 @@ impl<R: Read> FileReader<R> {
                     self.name = self.string()?;
                     self.text = self.string()?;
                     if self.name != active_times::FIELD {
-                        return Ok(Item::About(&self.name, &self.text));
+                        return Ok(Item::Aux(&self.name, &self.text));
                     }
                     self.active_times = Some(std::mem::take(&mut self.text));
                 }
@@ -213,11 +213,11 @@ impl<R: Read> FileReader<R> {
                 247 => {
                     let id = self.number()?;
                     self.skip(&[Shape::Length, Shape::Length, Shape::Module])?;
-                    self.what = format!("auxiliary data of module {}", module_name(id));
-                    return Ok(Item::LeftOut(LeftOut {
+                    self.skip_description = format!("auxiliary data of module {}", module_name(id));
+                    return Ok(Item::Skipped(SkippedEntry {
                         db: self.db,
                         key: b"",
-                        what: &self.what,
+                        description: &self.skip_description,
                     }));
                 }
                 245 => {
@@ -226,27 +226,27 @@ impl<R: Read> FileReader<R> {
                 }
                 244 => self.skip(&[Shape::Length; 3])?,
                 243 if self.dialect == Dialect::Redis => {
-                    self.skip(&[Shape::Times(&[Shape::Bytes(4), Shape::Module])])?;
+                    self.skip(&[Shape::Repeated(&[Shape::Bytes(4), Shape::Module])])?;
                 }
                 243 => {
-                    let slots = Shape::Times(&[Shape::Length, Shape::Length]);
+                    let slots = Shape::Repeated(&[Shape::Length, Shape::Length]);
                     self.skip(&[Shape::String, slots])?;
                 }
-                242 if self.dialect == Dialect::Redis => self.take_template()?,
+                242 if self.dialect == Dialect::Redis => self.read_template()?,
                 241 if self.dialect == Dialect::Redis => {}
                 number => {
-                    let Some(kind) = kinds::find(number, self.dialect) else {
-                        let what = format!("unsupported value type {number}");
-                        return Err(Damage::Unknown(at, what));
+                    let Some(kind) = types::find(number, self.dialect) else {
+                        let message = format!("unsupported value type {number}");
+                        return Err(RdbError::Unsupported(at, message));
                     };
-                    return self.take_key(kind);
+                    return self.read_key(kind);
                 }
             }
         }
     }
 
-    fn finish(&mut self) -> Result<(), Damage> {
-        self.is_through = true;
+    fn finish(&mut self) -> Result<(), RdbError> {
+        self.is_done = true;
         if self.version < 5 {
             return Ok(());
         }
@@ -256,34 +256,34 @@ impl<R: Read> FileReader<R> {
         match written {
             0 => Ok(()),
             _ if written == found => Ok(()),
-            _ => Err(self.source.damage("RDB checksum mismatch")),
+            _ => Err(self.source.corrupt("RDB checksum mismatch")),
         }
     }
 
-    fn skip(&mut self, shapes: &[Shape]) -> Result<(), Damage> {
-        self.source.shapes(shapes, &mut Copied::default())
+    fn skip(&mut self, shapes: &[Shape]) -> Result<(), RdbError> {
+        self.source.shapes(shapes, &mut CopyBuffer::default())
     }
 
-    fn number(&mut self) -> Result<u64, Damage> {
-        self.source.length(&mut Copied::default())
+    fn number(&mut self) -> Result<u64, RdbError> {
+        self.source.length(&mut CopyBuffer::default())
     }
 
     /// A string as it was before it was written.
-    fn string(&mut self) -> Result<Vec<u8>, Damage> {
-        self.value.begin(BULK_BYTES_MAX);
+    fn string(&mut self) -> Result<Vec<u8>, RdbError> {
+        self.value.reset(BULK_BYTES_MAX);
         self.source.string(&mut self.value)?;
         let string = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
-        string.ok_or_else(|| self.source.damage("invalid string"))
+        string.ok_or_else(|| self.source.corrupt("invalid string"))
     }
 
-    fn take_template(&mut self) -> Result<(), Damage> {
+    fn read_template(&mut self) -> Result<(), RdbError> {
         let number = self.number()?;
         let mut fields = Vec::new();
         for _ in 0..self.number()? {
             let field = self.string()?;
             self.template_bytes += field.len() + size_of::<Vec<u8>>();
             if self.template_bytes > TEMPLATE_BYTES_MAX {
-                return Err(self.source.damage("hash templates are too large"));
+                return Err(self.source.corrupt("hash templates are too large"));
             }
             fields.push(field);
         }
@@ -291,19 +291,19 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    fn take_key(&mut self, kind: &'static Kind) -> Result<Item<'_>, Damage> {
+    fn read_key(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
         let key = self.string()?;
-        self.key.begin(BULK_BYTES_MAX);
+        self.key.reset(BULK_BYTES_MAX);
         self.key.bytes = key;
         let active_times = self.active_times.take();
-        match kind.fate {
-            Fate::Whole => {
-                self.value.begin(BULK_BYTES_MAX);
+        match kind.read_mode {
+            ReadMode::Whole => {
+                self.value.reset(BULK_BYTES_MAX);
                 self.value.bytes.push(kind.number);
                 self.source.shapes(kind.shapes, &mut self.value)?;
-                if self.value.is_over {
-                    self.what = format!("{} of more than 512 MB", kind.name);
-                    return Ok(self.left_out());
+                if self.value.overflowed {
+                    self.skip_description = format!("{} of more than 512 MB", kind.name);
+                    return Ok(self.skipped());
                 }
                 // A tool that filters keys may have kept the field of another stream: then it is ignored.
                 let merge =
@@ -312,92 +312,96 @@ impl<R: Read> FileReader<R> {
                     self.value.bytes = merged;
                 }
             }
-            Fate::Parts => {
-                self.value.begin(RDB_PART_BYTES + BULK_BYTES_MAX);
+            ReadMode::Parts => {
+                self.value.reset(RDB_PART_BYTES + BULK_BYTES_MAX);
                 self.value.bytes.push(kind.number);
-                let (_, head) = kind.shapes.split_last().unwrap_or((&Shape::Length, &[]));
-                self.source.shapes(head, &mut self.value)?;
-                let head = self.value.bytes.len();
-                let left = self.number()?;
-                if left == 0 {
-                    self.what = format!("{} without elements", kind.name);
-                    return Ok(self.left_out());
+                let (_, header_len) = kind.shapes.split_last().unwrap_or((&Shape::Length, &[]));
+                self.source.shapes(header_len, &mut self.value)?;
+                let header_len = self.value.bytes.len();
+                let remaining = self.number()?;
+                if remaining == 0 {
+                    self.skip_description = format!("{} without elements", kind.name);
+                    return Ok(self.skipped());
                 }
-                self.open = Some(Open { kind, left, head });
-                self.take_elements()?;
+                self.open = Some(OpenCollection {
+                    kind,
+                    remaining,
+                    header_len,
+                });
+                self.read_elements()?;
             }
-            Fate::Templated => self.take_templated(kind)?,
-            Fate::LeftOut => {
+            ReadMode::Templated => self.read_templated(kind)?,
+            ReadMode::Skip => {
                 let is_module = matches!(kind.shapes, [_, Shape::Module]);
                 if is_module {
                     let id = self.number()?;
                     if id == MODULE_ID {
-                        return self.take_own(kind);
+                        return self.read_custom(kind);
                     }
-                    self.what = format!("{} of {}", kind.name, module_name(id));
+                    self.skip_description = format!("{} of {}", kind.name, module_name(id));
                     self.skip(&kind.shapes[1..])?;
                 } else {
-                    self.what = kind.name.to_string();
+                    self.skip_description = kind.name.to_string();
                     self.skip(kind.shapes)?;
                 }
-                return Ok(self.left_out());
+                return Ok(self.skipped());
             }
         }
         Ok(self.entry(false))
     }
 
     /// Takes an application's value, whose id was read.
-    fn take_own(&mut self, kind: &'static Kind) -> Result<Item<'_>, Damage> {
-        self.value.begin(BULK_BYTES_MAX);
+    fn read_custom(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
+        self.value.reset(BULK_BYTES_MAX);
         self.value.bytes.push(kind.number);
         put_length(MODULE_ID, &mut self.value.bytes);
         self.source.shapes(&kind.shapes[1..], &mut self.value)?;
-        if self.value.is_over {
-            self.what = "application's value of more than 512 MB".into();
-            return Ok(self.left_out());
+        if self.value.overflowed {
+            self.skip_description = "application's value of more than 512 MB".into();
+            return Ok(self.skipped());
         }
         Ok(self.entry(false))
     }
 
     /// Takes the next part of the collection that is open.
-    fn take_elements(&mut self) -> Result<(), Damage> {
+    fn read_elements(&mut self) -> Result<(), RdbError> {
         let Some(open) = &mut self.open else {
             return Ok(());
         };
-        let Some(Shape::Times(element)) = open.kind.shapes.last() else {
+        let Some(Shape::Repeated(element)) = open.kind.shapes.last() else {
             return Ok(());
         };
-        self.value.bytes.truncate(open.head);
+        self.value.bytes.truncate(open.header_len);
         // How many there are is known in the end.
         self.value.bytes.push(0x81);
         let count_at = self.value.bytes.len();
         self.value.bytes.extend_from_slice(&[0; 8]);
-        let before = open.left;
-        while open.left > 0 && self.value.bytes.len() < RDB_PART_BYTES {
+        let before = open.remaining;
+        while open.remaining > 0 && self.value.bytes.len() < RDB_PART_BYTES {
             self.source.shapes(element, &mut self.value)?;
-            if self.value.is_over {
-                return Err(self.source.damage("an element of more than 512 MB"));
+            if self.value.overflowed {
+                return Err(self.source.corrupt("an element of more than 512 MB"));
             }
-            open.left -= 1;
+            open.remaining -= 1;
         }
-        let count = (before - open.left).to_be_bytes();
+        let count = (before - open.remaining).to_be_bytes();
         self.value.bytes[count_at..count_at + 8].copy_from_slice(&count);
-        if open.left == 0 {
+        if open.remaining == 0 {
             self.open = None;
         }
         Ok(())
     }
 
     /// Makes a plain hash of one whose fields are named in a template.
-    fn take_templated(&mut self, kind: &'static Kind) -> Result<(), Damage> {
-        self.value.begin(BULK_BYTES_MAX);
+    fn read_templated(&mut self, kind: &'static RdbType) -> Result<(), RdbError> {
+        self.value.reset(BULK_BYTES_MAX);
         let mut values = Strings::default();
         let number = if matches!(kind.shapes, [Shape::String]) {
             self.source.string(&mut self.value)?;
             let packed = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
             let unpacked = packed.and_then(|packed| listpack(&packed, &mut values));
             let number = unpacked.and_then(|()| crate::resp::parse_int(values.iter().next()?));
-            number.ok_or_else(|| self.source.damage("invalid hash"))? as u64
+            number.ok_or_else(|| self.source.corrupt("invalid hash"))? as u64
         } else {
             let number = self.number()?;
             values.push_number(number as i64);
@@ -406,7 +410,7 @@ impl<R: Read> FileReader<R> {
                 let value = self.string()?;
                 bytes += value.len();
                 if bytes > BULK_BYTES_MAX {
-                    return Err(self.source.damage("a hash of more than 512 MB"));
+                    return Err(self.source.corrupt("a hash of more than 512 MB"));
                 }
                 values.push(&value);
             }
@@ -414,9 +418,9 @@ impl<R: Read> FileReader<R> {
         };
         let fields = self.templates.get(&number);
         let Some(fields) = fields.filter(|fields| fields.len() + 1 == values.len()) else {
-            return Err(self.source.damage("a hash whose template is missing"));
+            return Err(self.source.corrupt("a hash whose template is missing"));
         };
-        self.value.begin(BULK_BYTES_MAX);
+        self.value.reset(BULK_BYTES_MAX);
         let content = &mut self.value.bytes;
         content.push(HASH);
         put_length(fields.len() as u64, content);
@@ -440,23 +444,23 @@ impl<R: Read> FileReader<R> {
             expires_at_ms,
             content: &self.value.bytes,
             continues,
-            is_cut: self.open.is_some(),
+            has_more: self.open.is_some(),
         })
     }
 
-    fn left_out(&mut self) -> Item<'_> {
+    fn skipped(&mut self) -> Item<'_> {
         self.expires_at_ms = 0;
-        Item::LeftOut(LeftOut {
+        Item::Skipped(SkippedEntry {
             db: self.db,
             key: &self.key.bytes,
-            what: &self.what,
+            description: &self.skip_description,
         })
     }
 }
 
 /// A module's name: nine characters above ten bits of its version.
 fn module_name(id: u64) -> String {
-    let characters = (0..9).rev().map(|place| id >> (10 + 6 * place) & 63);
+    let characters = (0..9).rev().map(|index| id >> (10 + 6 * index) & 63);
     let name = characters.map(|character| MODULE_CHARACTERS[character as usize] as char);
     name.collect()
 }

@@ -4,43 +4,43 @@ use std::io::{Cursor, Read};
 
 use super::file::{FileReader, Item};
 use super::reader::put_string;
-use super::source::Damage;
-use super::{CHECKSUM, Dialect, FileWriter, Form, read_value};
+use super::source::RdbError;
+use super::{CHECKSUM, Dialect, FileWriter, RdbFormat, read_value};
 use crate::value::{EncodingLimits, Kind, Set, Text, Value};
 
 /// What a file holds, as lines; the last says how it ends.
-fn show(file: &[u8]) -> Vec<String> {
+fn render(file: &[u8]) -> Vec<String> {
     let mut reader = match FileReader::new(Cursor::new(file)) {
         Ok(reader) => reader,
-        Err(damage) => return vec![damage.to_string()],
+        Err(error) => return vec![error.to_string()],
     };
     let mut lines = Vec::new();
     loop {
         let dialect = reader.dialect();
         let line = match reader.next_item() {
-            Err(damage) => {
-                lines.push(damage.to_string());
+            Err(error) => {
+                lines.push(error.to_string());
                 return lines;
             }
             Ok(Item::End) => {
                 lines.push("end".into());
                 return lines;
             }
-            Ok(Item::About(name, text)) => {
+            Ok(Item::Aux(name, text)) => {
                 format!("{} {}", name.escape_ascii(), text.escape_ascii())
             }
             Ok(Item::Library(code)) => format!("library {}", code.escape_ascii()),
-            Ok(Item::LeftOut(one)) => {
+            Ok(Item::Skipped(one)) => {
                 format!(
                     "left out {} {}: {}",
                     one.db,
                     one.key.escape_ascii(),
-                    one.what
+                    one.description
                 )
             }
             Ok(Item::Entry(entry)) => {
                 let value = read_value(entry.content, dialect, &EncodingLimits::default());
-                let value = value.map_or("?".into(), |value| plain(&value));
+                let value = value.map_or("?".into(), |value| render_value(&value));
                 let (db, key, at_ms) = (entry.db, entry.key.escape_ascii(), entry.expires_at_ms);
                 format!("{db} {key} {at_ms}: {value}")
             }
@@ -49,7 +49,7 @@ fn show(file: &[u8]) -> Vec<String> {
     }
 }
 
-fn plain(value: &Value) -> String {
+fn render_value(value: &Value) -> String {
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     match value {
         Value::String(string) => text(&string.as_bytes()),
@@ -82,7 +82,7 @@ fn key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn all_that_stands_between_keys_is_read() {
+fn opcodes_between_keys_are_parsed() {
     let string = |name: &str| key(0, name, b"\x01v");
     let parts: [&[u8]; 12] = [
         &[250, 9],
@@ -109,7 +109,7 @@ fn all_that_stands_between_keys_is_read() {
         ),
         &[245, 2, b'f', b'n'],
     ];
-    let lines = show(&file(b"REDIS0012", &parts.concat()));
+    let lines = render(&file(b"REDIS0012", &parts.concat()));
     assert_eq!(lines[..3], ["redis-ver 7.2", "2 a 5000: v", "2 b 9000: v"]);
     assert!(
         lines[3].starts_with("left out 2 : auxiliary data of module "),
@@ -123,7 +123,7 @@ fn all_that_stands_between_keys_is_read() {
 }
 
 #[test]
-fn redis_and_valkey_mean_different_kinds_by_the_same_numbers() {
+fn type_numbers_are_decoded_by_dialect() {
     let valkey = [
         &[2, 1, b'f', 1, b'v'][..],
         &[255; 8],
@@ -131,22 +131,22 @@ fn redis_and_valkey_mean_different_kinds_by_the_same_numbers() {
         &7u64.to_le_bytes(),
     ];
     let valkey = file(b"VALKEY080", &key(22, "h", &valkey.concat()));
-    assert_eq!(show(&valkey), ["0 h 0: f=v g=w@7", "end"]);
+    assert_eq!(render(&valkey), ["0 h 0: f=v g=w@7", "end"]);
     let redis = file(
         b"REDIS0012",
         &key(22, "h", &[2, 0, 1, b'f', 1, b'v', 7, 1, b'g', 1, b'w']),
     );
-    assert_eq!(show(&redis), ["0 h 0: f=v g=w@7", "end"]);
+    assert_eq!(render(&redis), ["0 h 0: f=v g=w@7", "end"]);
     let least = [
         &100u64.to_le_bytes()[..],
         &[2, 1, 1, b'f', 1, b'v', 0, 1, b'g', 1, b'w'],
     ];
     let redis = file(b"REDIS0012", &key(24, "h", &least.concat()));
-    assert_eq!(show(&redis), ["0 h 0: f=v@100 g=w", "end"]);
+    assert_eq!(render(&redis), ["0 h 0: f=v@100 g=w", "end"]);
 }
 
 #[test]
-fn hashes_with_templates_are_made_whole() {
+fn templated_hashes_are_expanded() {
     let values = [18, 0, 0, 0, 3, 0, 5, 1, 0x81, b'v', 2, 0x81, b'w', 2, 255];
     let listpack = [&[15][..], &[15], &values[1..]].concat();
     let content = [
@@ -155,43 +155,43 @@ fn hashes_with_templates_are_made_whole() {
         &key(32, "b", &[5, 1, b'x', 1, b'y']),
         &key(32, "c", &[6]),
     ];
-    let lines = show(&file(b"REDIS0015", &content.concat()));
+    let lines = render(&file(b"REDIS0015", &content.concat()));
     assert_eq!(lines[..2], ["0 a 0: f=v g=w", "0 b 0: f=x g=y"]);
     assert!(lines[2].contains("template"), "{lines:?}");
 }
 
 #[test]
-fn what_is_not_known_is_named() {
-    let named = |file: &[u8], part: &str| {
-        let lines = show(file);
+fn invalid_and_unsupported_files_give_specific_errors() {
+    let assert_last_line = |file: &[u8], part: &str| {
+        let lines = render(file);
         let last = lines.last().unwrap();
         assert!(last.contains(part), "{last}");
     };
-    named(b"REDIS0099", "unsupported RDB version 99");
-    named(b"VALKEY099", "unsupported RDB version 99");
-    named(b"REDIS00x9", "invalid RDB version");
-    named(b"something", "not an RDB file");
-    named(b"RED", "unexpected end of file");
-    named(
+    assert_last_line(b"REDIS0099", "unsupported RDB version 99");
+    assert_last_line(b"VALKEY099", "unsupported RDB version 99");
+    assert_last_line(b"REDIS00x9", "invalid RDB version");
+    assert_last_line(b"something", "not an RDB file");
+    assert_last_line(b"RED", "unexpected end of file");
+    assert_last_line(
         &file(b"REDIS0011", &key(60, "a", &[])),
         "at byte 9: unsupported value type 60",
     );
-    named(
+    assert_last_line(
         &file(b"REDIS0009", &key(0, "a", &[0xFF])),
         "corrupt at byte 13",
     );
     let mut damaged = file(b"REDIS0009", &key(0, "a", b"\x01v"));
     damaged[13] ^= 1;
-    named(&damaged, "checksum");
+    assert_last_line(&damaged, "checksum");
     // Without a checksum there is nothing to compare.
     let end = damaged.len() - 8;
     damaged[end..].fill(0);
-    named(&damaged, "end");
+    assert_last_line(&damaged, "end");
 }
 
 /// A file that says it holds very much.
 #[test]
-fn claims_take_no_memory() {
+fn huge_declared_lengths_do_not_allocate() {
     let huge = [0x81, 0x10, 0, 0, 0, 0, 0, 0, 0];
     let compressed = [&[0xC3][..], &[2], &huge, &[0, b'a']].concat();
     let nested = [
@@ -253,7 +253,7 @@ fn files_are_written_and_read_in_pieces() {
         );
     }
     let set = set.into_value();
-    let mut writer = FileWriter::new(Form::Plain, true, &[("ctime", "7")]);
+    let mut writer = FileWriter::new(RdbFormat::Plain, true, &[("ctime", "7")]);
     writer.library(b"code");
     writer.entry(0, b"text", 0, Text::value(b"7").into_value().view());
     let mut file = writer.take();
@@ -283,15 +283,15 @@ fn files_are_written_and_read_in_pieces() {
     }
     for cut in [10, 100, file.len() / 2, file.len() - 1] {
         let mut reader = FileReader::new(Cursor::new(&file[..cut])).unwrap();
-        let damage = loop {
+        let error = loop {
             match reader.next_item() {
                 Ok(item) => assert!(item != Item::End),
-                Err(damage) => break damage,
+                Err(error) => break error,
             }
         };
         assert!(
-            matches!(damage, Damage::At(at, _) if at == cut as u64),
-            "{damage}"
+            matches!(error, RdbError::Corrupt(at, _) if at == cut as u64),
+            "{error}"
         );
     }
 }

@@ -11,7 +11,7 @@ const COPY_MIN: usize = 3;
 const COPY_MAX: usize = 264;
 
 /// Places that are remembered, as a power of two.
-const PLACES_LOG2: u32 = 14;
+const TABLE_BITS: u32 = 14;
 
 /// Undoes it. `None` where the bytes contradict themselves, or `count`.
 pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
@@ -46,40 +46,42 @@ pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
 }
 
 /// Compresses texts, one after the other.
-pub(super) struct Packer {
+pub(super) struct Compressor {
     /// Where three bytes with this hash stood last, counted over all texts: so what is left of older texts needs
     /// no removal.
-    places: Box<[u32]>,
+    positions: Box<[u32]>,
     /// Where the next text begins. 0 is nowhere.
-    begin: u32,
+    base: u32,
 }
 
-impl Packer {
-    pub fn new() -> Packer {
-        Packer {
-            places: vec![0; 1 << PLACES_LOG2].into(),
-            begin: 1,
+impl Compressor {
+    pub fn new() -> Compressor {
+        Compressor {
+            positions: vec![0; 1 << TABLE_BITS].into(),
+            base: 1,
         }
     }
 
-    /// Appends a text in `room` bytes at most, and says if that went. O(length of the text).
-    pub fn pack(&mut self, text: &[u8], room: usize, out: &mut Vec<u8>) -> bool {
+    /// Appends a text in `len_max` bytes at most, and says if that went. O(length of the text).
+    pub fn compress(&mut self, text: &[u8], len_max: usize, out: &mut Vec<u8>) -> bool {
         let Some(next) = u32::try_from(text.len())
             .ok()
-            .and_then(|length| self.begin.checked_add(length))
+            .and_then(|length| self.base.checked_add(length))
         else {
-            *self = Packer::new();
-            return text.len() < u32::MAX as usize && self.pack(text, room, out);
+            *self = Compressor::new();
+            return text.len() < u32::MAX as usize && self.compress(text, len_max, out);
         };
-        let (begin, end) = (std::mem::replace(&mut self.begin, next), out.len() + room);
+        let (base, end) = (std::mem::replace(&mut self.base, next), out.len() + len_max);
         let (mut at, mut literals) = (0, 0);
         while at + COPY_MIN <= text.len() {
             let hash = hash([text[at], text[at + 1], text[at + 2]]);
-            let before = std::mem::replace(&mut self.places[hash], begin + at as u32);
-            let before = before.checked_sub(begin).map(|before| before as usize);
-            let copy = before
-                .filter(|before| at - before <= DISTANCE_MAX)
-                .map(|before| (at - before, alike(&text[before..], &text[at..])))
+            let candidate = std::mem::replace(&mut self.positions[hash], base + at as u32);
+            let candidate = candidate
+                .checked_sub(base)
+                .map(|candidate| candidate as usize);
+            let copy = candidate
+                .filter(|candidate| at - candidate <= DISTANCE_MAX)
+                .map(|candidate| (at - candidate, match_len(&text[candidate..], &text[at..])))
                 .filter(|(_, length)| *length >= COPY_MIN);
             let Some((distance, length)) = copy else {
                 at += 1;
@@ -101,11 +103,11 @@ impl Packer {
 fn hash(bytes: [u8; 3]) -> usize {
     let [first, second, third] = bytes.map(u32::from);
     let number = first << 16 | second << 8 | third;
-    (number.wrapping_mul(0x9E37_79B1) >> (32 - PLACES_LOG2)) as usize
+    (number.wrapping_mul(0x9E37_79B1) >> (32 - TABLE_BITS)) as usize
 }
 
 /// Bytes that both begin with, as many as a copy may have.
-fn alike(one: &[u8], other: &[u8]) -> usize {
+fn match_len(one: &[u8], other: &[u8]) -> usize {
     let pairs = one.iter().zip(other).take(COPY_MAX);
     pairs.take_while(|(one, other)| one == other).count()
 }
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_redis_has_compressed() {
+    fn decompress_accepts_valid_and_rejects_malformed_input() {
         assert_eq!(
             decompress(&[1, b'a', b'b', 0xE0, 2, 1], 13).unwrap(),
             b"abababababab\x61"
@@ -150,8 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_compressed_comes_back() {
-        let (mut packer, mut random) = (Packer::new(), StdRng::seed_from_u64(7));
+    fn compression_round_trips() {
+        let (mut compressor, mut random) = (Compressor::new(), StdRng::seed_from_u64(7));
         let mut packed = 0;
         for round in 0..3000 {
             let (length, letters) = (
@@ -164,9 +166,9 @@ mod tests {
             let mut out = b"before".to_vec();
             // The last rounds begin where positions end.
             if round == 2900 {
-                packer.begin = u32::MAX - 100_000;
+                compressor.base = u32::MAX - 100_000;
             }
-            if packer.pack(&text, text.len(), &mut out) {
+            if compressor.compress(&text, text.len(), &mut out) {
                 assert!(out.len() <= 6 + text.len());
                 assert_eq!(
                     decompress(&out[6..], text.len()).as_ref(),
@@ -180,11 +182,11 @@ mod tests {
     }
 
     #[test]
-    fn repetition_takes_little() {
+    fn repetitive_input_compresses_tenfold() {
         let text = b"{\"name\":\"one\",\"age\":1},".repeat(100);
         let mut out = Vec::new();
-        assert!(Packer::new().pack(&text, text.len() / 10, &mut out));
+        assert!(Compressor::new().compress(&text, text.len() / 10, &mut out));
         // What finds no room is said so.
-        assert!(!Packer::new().pack(b"nothing repeats", 14, &mut Vec::new()));
+        assert!(!Compressor::new().compress(b"nothing repeats", 14, &mut Vec::new()));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | kind (`kinds.rs`) |
+//! | 1 | kind (`types.rs`) |
 //! | .. | content |
 //! | 2 | version of the format, little-endian |
 //! | 8 | CRC-64 of all before, little-endian |
@@ -32,7 +32,6 @@ mod custom;
 pub mod file;
 #[cfg(test)]
 mod file_tests;
-mod kinds;
 mod lzf;
 mod packed;
 mod reader;
@@ -40,6 +39,7 @@ mod receiver;
 mod source;
 mod stream;
 mod strings;
+mod types;
 mod value;
 mod write;
 mod writer;
@@ -48,14 +48,14 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use annotate::{AUX_VERSION, Annotator};
 pub use convert::Converter;
-pub use custom::why_not_own;
-pub use file::{Entry, FileReader, Item, LeftOut};
-pub use kinds::Dialect;
+pub use custom::custom_load_error;
+pub use file::{Entry, FileReader, Item, SkippedEntry};
 pub use reader::{Reader, put_length, put_string};
 pub use receiver::{Loss, Receiver};
-pub use source::Damage;
-pub use value::{read_value, read_value_under};
-pub use write::{Form, write_value};
+pub use source::RdbError;
+pub use types::Dialect;
+pub use value::{read_value, read_value_with_rules};
+pub use write::{RdbFormat, write_value};
 pub use writer::FileWriter;
 
 /// The newest versions that are read: of Redis 8.12, and of Valkey 9.2.
@@ -66,7 +66,7 @@ pub const VALKEY_VERSION_MAX: u16 = 81;
 const VALKEY_VERSION_MIN: u16 = 80;
 
 /// The version of values: that of Redis 5.
-pub const WRITTEN_VERSION: u16 = 9;
+pub const BASE_VERSION: u16 = 9;
 
 /// The version of functions: that of Redis 7.0.
 pub const FUNCTIONS_VERSION: u16 = 10;
@@ -104,18 +104,18 @@ pub fn version_of(payload: &[u8]) -> u16 {
         Some(write::HASH_METADATA) => EXPIRING_FIELDS_VERSION,
         Some(write::IDEMPOTENT_STREAM) => IDEMPOTENT_VERSION,
         Some(write::FULL_STREAM) => FULL_STREAM_VERSION,
-        _ => WRITTEN_VERSION,
+        _ => BASE_VERSION,
     }
 }
 
 /// The version of a payload whose content came out of a file.
 pub fn version_for(content: &[u8], dialect: Dialect) -> u16 {
     // From here on, the two mean different kinds by the same numbers.
-    let is_own = content.first().is_some_and(|kind| *kind > 21);
+    let is_dialect_specific = content.first().is_some_and(|kind| *kind > 21);
     match dialect {
-        Dialect::Redis if is_own => REDIS_VERSION_MAX,
-        Dialect::Valkey if is_own => VALKEY_VERSION_MIN,
-        _ => WRITTEN_VERSION,
+        Dialect::Redis if is_dialect_specific => REDIS_VERSION_MAX,
+        Dialect::Valkey if is_dialect_specific => VALKEY_VERSION_MIN,
+        _ => BASE_VERSION,
     }
 }
 
@@ -126,6 +126,6 @@ pub fn unseal(payload: &[u8]) -> Option<(&[u8], Dialect)> {
     let dialect = Dialect::of(u16::from_le_bytes(*version))?;
     let checked = &payload[..payload.len() - checksum.len()];
     // As in Redis, 0 stands for one that was not taken.
-    let is_whole = checksum == [0; 8] || CHECKSUM.checksum(checked).to_le_bytes() == checksum;
-    is_whole.then_some((content, dialect))
+    let is_intact = checksum == [0; 8] || CHECKSUM.checksum(checked).to_le_bytes() == checksum;
+    is_intact.then_some((content, dialect))
 }

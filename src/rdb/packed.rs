@@ -20,7 +20,7 @@ const END: u8 = 255;
 enum Element {
     Text(usize),
     Number(usize),
-    Itself(i64),
+    Immediate(i64),
 }
 
 impl Element {
@@ -28,7 +28,7 @@ impl Element {
         match self {
             Element::Text(count) => out.push(reader.bytes(count)?),
             Element::Number(count) => out.push_number(signed(reader.bytes(count)?)),
-            Element::Itself(number) => out.push_number(number),
+            Element::Immediate(number) => out.push_number(number),
         }
         Some(())
     }
@@ -43,12 +43,12 @@ pub fn listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
         let low = usize::from(first);
         let (head, element) = match first {
             END => break,
-            0..0x80 => (1, Element::Itself(i64::from(first))),
+            0..0x80 => (1, Element::Immediate(i64::from(first))),
             0x80..0xC0 => (1, Element::Text(low & 0x3F)),
             0xC0..0xE0 => {
                 let number = i64::from(first & 0x1F) << 8 | i64::from(reader.byte()?);
                 // 13 bits with their sign.
-                (2, Element::Itself(number << 51 >> 51))
+                (2, Element::Immediate(number << 51 >> 51))
             }
             0xE0..0xF0 => {
                 let more = usize::from(reader.byte()?);
@@ -65,7 +65,7 @@ pub fn listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
         let length = head
             + match element {
                 Element::Text(count) | Element::Number(count) => count,
-                Element::Itself(_) => 0,
+                Element::Immediate(_) => 0,
             };
         element.read(&mut reader, out)?;
         reader.bytes(length_bytes(length))?;
@@ -187,7 +187,7 @@ pub fn ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
             0xE0 => Element::Number(8),
             0xF0 => Element::Number(3),
             0xFE => Element::Number(1),
-            0xF1..=0xFD => Element::Itself(i64::from(first & 0x0F) - 1),
+            0xF1..=0xFD => Element::Immediate(i64::from(first & 0x0F) - 1),
             _ => return None,
         };
         element.read(&mut reader, out)?;

@@ -11,7 +11,7 @@ const DIGITS_MAX: usize = 11;
 pub struct Reader<'b> {
     rest: &'b [u8],
     /// Bytes that compressed strings may still grow to.
-    room: usize,
+    budget: usize,
 }
 
 /// What stands before a string.
@@ -75,13 +75,13 @@ impl<'b> Reader<'b> {
     pub fn new(content: &'b [u8], decompressed_max: usize) -> Self {
         Reader {
             rest: content,
-            room: decompressed_max,
+            budget: decompressed_max,
         }
     }
 
     /// Bytes that what is read may still grow to.
-    pub fn room(&self) -> usize {
-        self.room
+    pub fn budget(&self) -> usize {
+        self.budget
     }
 
     pub fn is_empty(&self) -> bool {
@@ -121,7 +121,7 @@ impl<'b> Reader<'b> {
             }
             Length::Compressed => {
                 let (from, to) = (self.count()?, self.count()?);
-                self.room = self.room.checked_sub(to)?;
+                self.budget = self.budget.checked_sub(to)?;
                 decompress(self.bytes(from)?, to)
             }
         }
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compressed_strings_have_a_bound() {
+    fn decompressed_size_is_limited() {
         // Together they are no more than allowed.
         let twice = [0xC3, 2, 1, 0, b'a', 0xC3, 2, 1, 0, b'a'];
         let mut reader = Reader::new(&twice, 1);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn strings_and_lengths_round_trip() {
         for text in [
             "",
             "a",
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_a_sign() {
+    fn integers_are_sign_extended() {
         assert_eq!(signed(&[0xFF]), -1);
         assert_eq!(signed(&[0, 0, 0x80]), -(1 << 23));
         assert_eq!(signed(&[0, 1]), 256);

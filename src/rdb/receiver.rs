@@ -18,8 +18,9 @@ use super::write::{
     VALKEY_EXPIRING_HASH,
 };
 use super::{
-    ACTIVE_TIME_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FULL_STREAM_VERSION, FUNCTIONS_VERSION,
-    IDEMPOTENT_VERSION, REDIS_VERSION_MAX, VALKEY_VERSION_MAX, VALKEY_VERSION_MIN, WRITTEN_VERSION,
+    ACTIVE_TIME_VERSION, BASE_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FULL_STREAM_VERSION,
+    FUNCTIONS_VERSION, IDEMPOTENT_VERSION, REDIS_VERSION_MAX, VALKEY_VERSION_MAX,
+    VALKEY_VERSION_MIN,
 };
 
 /// Who loads what is written. Every value gets the oldest type that keeps all that the receiver can hold.
@@ -112,7 +113,7 @@ impl Receiver {
 
     /// `redis-X[.Y]` or `valkey-X[.Y]`, or `redis` or `valkey` for the newest. `None`: no such server, or one before
     /// Redis 5.
-    pub fn named(name: &str) -> Option<Receiver> {
+    pub fn from_name(name: &str) -> Option<Receiver> {
         let (product, release) = match name.split_once('-') {
             Some((product, text)) => (product, release(text)?),
             None => (name, (u32::MAX, 0)),
@@ -137,7 +138,7 @@ impl Receiver {
             ((7, 4), EXPIRING_FIELDS_VERSION),
             ((7, 2), ACTIVE_TIME_VERSION),
             ((7, 0), FUNCTIONS_VERSION),
-            ((5, 0), WRITTEN_VERSION),
+            ((5, 0), BASE_VERSION),
         ];
         let found = versions.iter().find(|(since, _)| release >= *since);
         found.map(|(_, version)| Receiver::Redis(*version))
@@ -181,7 +182,7 @@ impl Receiver {
     /// Whether it loads every file that a Redis or Valkey writes with this version.
     pub fn reads_version(self, version: u16) -> bool {
         version <= self.redis_version()
-            || matches!(self, Receiver::Valkey(own) if (VALKEY_VERSION_MIN..=own).contains(&version))
+            || matches!(self, Receiver::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
     }
 
     /// Whether it loads a value of this type.
@@ -189,7 +190,7 @@ impl Receiver {
         let since = match (number, dialect) {
             _ if self == Receiver::Lossless => return true,
             (MODULE, _) => return false,
-            (..=STREAM, _) => WRITTEN_VERSION,
+            (..=STREAM, _) => BASE_VERSION,
             (..=COUNTED_STREAM, _) => FUNCTIONS_VERSION,
             (..=EXACT_STREAM, _) => ACTIVE_TIME_VERSION,
             (VALKEY_EXPIRING_HASH, Dialect::Valkey) | (HASH_METADATA, Dialect::Redis) => {
@@ -202,11 +203,11 @@ impl Receiver {
         since <= self.redis_version()
     }
 
-    pub fn holds_functions(self) -> bool {
+    pub fn supports_functions(self) -> bool {
         self.redis_version() >= FUNCTIONS_VERSION
     }
 
-    pub fn holds_field_expiry(self) -> bool {
+    pub fn supports_field_expiry(self) -> bool {
         self.expiring_hash_type().is_some()
     }
 
@@ -230,21 +231,21 @@ impl Receiver {
 
     /// Reports what the receiver cannot hold of a value. Returns false if it cannot hold the value at all.
     #[inline]
-    pub fn check(self, value: ValueRef<'_>, lose: &mut dyn FnMut(Loss)) -> bool {
+    pub fn check(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
         match value {
             ValueRef::Custom(_) if self != Receiver::Lossless => {
-                lose(Loss::CustomType);
+                on_loss(Loss::CustomType);
                 return false;
             }
             ValueRef::Hash(hash)
-                if !self.holds_field_expiry() && hash.next_expiry_ms().is_some() =>
+                if !self.supports_field_expiry() && hash.next_expiry_ms().is_some() =>
             {
-                lose(Loss::FieldExpiry);
+                on_loss(Loss::FieldExpiry);
             }
             ValueRef::Stream(stream) => {
                 for (state, number) in STREAM_STATE {
                     if !self.reads_type(number, Dialect::Redis) && has_state(stream, state) {
-                        lose(state);
+                        on_loss(state);
                     }
                 }
             }
@@ -274,11 +275,11 @@ mod tests {
             ("valkey-9", "VALKEY080"),
             ("valkey", "VALKEY080"),
         ] {
-            let found = Receiver::named(name).and_then(Receiver::header);
+            let found = Receiver::from_name(name).and_then(Receiver::header);
             assert_eq!(found.as_deref(), Some(header), "{name}");
         }
         for name in ["", "redis-4", "redis-", "redis-x", "valkey-6", "other-7"] {
-            assert_eq!(Receiver::named(name), None, "{name}");
+            assert_eq!(Receiver::from_name(name), None, "{name}");
         }
     }
 }

@@ -8,7 +8,7 @@ use crc::{Digest, Table};
 use crate::limits::RDB_PART_BYTES;
 
 use super::CHECKSUM;
-use super::kinds::Shape;
+use super::types::Shape;
 
 /// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -19,43 +19,43 @@ const COMPRESSED: u8 = 3;
 
 /// Why bytes cannot be read on.
 #[derive(Debug)]
-pub enum Damage {
+pub enum RdbError {
     /// There are none, for a reason of the system's.
-    Unreadable(io::Error),
+    Io(io::Error),
     /// They make no sense, or end too early. Where: behind so many bytes.
-    At(u64, String),
+    Corrupt(u64, String),
     /// They are of a kind or version that this build does not know. Where: behind so many bytes.
-    Unknown(u64, String),
+    Unsupported(u64, String),
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for RdbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Damage::Unreadable(error) => write!(f, "cannot be read: {error}"),
-            Damage::At(at, what) => write!(f, "corrupt at byte {at}: {what}"),
-            Damage::Unknown(at, what) => write!(f, "at byte {at}: {what}"),
+            RdbError::Io(error) => write!(f, "cannot be read: {error}"),
+            RdbError::Corrupt(at, message) => write!(f, "corrupt at byte {at}: {message}"),
+            RdbError::Unsupported(at, message) => write!(f, "at byte {at}: {message}"),
         }
     }
 }
 
-impl std::error::Error for Damage {}
+impl std::error::Error for RdbError {}
 
 /// Where copied bytes go. Beyond its limit they are counted and not kept.
 #[derive(Default)]
-pub(super) struct Copied {
+pub(super) struct CopyBuffer {
     pub bytes: Vec<u8>,
     pub limit: usize,
-    pub is_over: bool,
+    pub overflowed: bool,
 }
 
-impl Copied {
+impl CopyBuffer {
     /// Begins anew, for so many bytes at most.
-    pub fn begin(&mut self, limit: usize) {
+    pub fn reset(&mut self, limit: usize) {
         self.bytes.clear();
         // A large one is not kept for the many small ones behind it.
         self.bytes.shrink_to(RDB_PART_BYTES * 2);
         self.limit = limit;
-        self.is_over = false;
+        self.overflowed = false;
     }
 
     #[inline]
@@ -63,7 +63,7 @@ impl Copied {
         if self.bytes.len() + bytes.len() <= self.limit {
             self.bytes.extend_from_slice(bytes);
         } else {
-            self.is_over = true;
+            self.overflowed = true;
             self.bytes = Vec::new();
             self.limit = 0;
         }
@@ -77,7 +77,7 @@ pub(super) struct Source<R> {
     start: usize,
     end: usize,
     /// Where the buffer begins.
-    before: u64,
+    buffer_offset: u64,
     digest: Option<Digest<'static, u64, Table<16>>>,
     /// Up to here in the buffer, the digest knows of them.
     digested: usize,
@@ -91,7 +91,7 @@ impl<R: Read> Source<R> {
             buffer: vec![0; BUFFER_BYTES].into(),
             start: 0,
             end: 0,
-            before: 0,
+            buffer_offset: 0,
             digest: Some(SUM.digest()),
             digested: 0,
         }
@@ -99,12 +99,12 @@ impl<R: Read> Source<R> {
 
     /// How many bytes were taken.
     pub fn position(&self) -> u64 {
-        self.before + self.start as u64
+        self.buffer_offset + self.start as u64
     }
 
     /// The sum of all that was taken, once.
     pub fn checksum(&mut self) -> u64 {
-        self.digest_taken();
+        self.digest_consumed();
         self.digest.take().map_or(0, |digest| digest.finalize())
     }
 
@@ -113,7 +113,7 @@ impl<R: Read> Source<R> {
         (self.buffer[self.start..self.end].to_vec(), self.read)
     }
 
-    fn digest_taken(&mut self) {
+    fn digest_consumed(&mut self) {
         if let Some(digest) = &mut self.digest {
             digest.update(&self.buffer[self.digested..self.start]);
         }
@@ -122,9 +122,9 @@ impl<R: Read> Source<R> {
 
     /// Reads on. False at the end.
     #[cold]
-    fn fill(&mut self) -> Result<bool, Damage> {
-        self.digest_taken();
-        self.before += self.start as u64;
+    fn fill(&mut self) -> Result<bool, RdbError> {
+        self.digest_consumed();
+        self.buffer_offset += self.start as u64;
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;
         (self.start, self.digested) = (0, 0);
@@ -136,36 +136,36 @@ impl<R: Read> Source<R> {
                     return Ok(true);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(Damage::Unreadable(error)),
+                Err(error) => return Err(RdbError::Io(error)),
             }
         }
     }
 
-    pub fn damage(&self, what: impl Into<String>) -> Damage {
-        Damage::At(self.position(), what.into())
+    pub fn corrupt(&self, message: impl Into<String>) -> RdbError {
+        RdbError::Corrupt(self.position(), message.into())
     }
 
-    fn ended(&self) -> Damage {
-        Damage::At(
-            self.before + self.end as u64,
+    fn unexpected_eof(&self) -> RdbError {
+        RdbError::Corrupt(
+            self.buffer_offset + self.end as u64,
             "unexpected end of file".into(),
         )
     }
 
     #[inline]
-    pub fn byte(&mut self) -> Result<u8, Damage> {
+    pub fn byte(&mut self) -> Result<u8, RdbError> {
         if self.start == self.end && !self.fill()? {
-            return Err(self.ended());
+            return Err(self.unexpected_eof());
         }
         self.start += 1;
         Ok(self.buffer[self.start - 1])
     }
 
     #[inline]
-    pub fn array<const COUNT: usize>(&mut self) -> Result<[u8; COUNT], Damage> {
+    pub fn array<const COUNT: usize>(&mut self) -> Result<[u8; COUNT], RdbError> {
         while self.end - self.start < COUNT {
             if !self.fill()? {
-                return Err(self.ended());
+                return Err(self.unexpected_eof());
             }
         }
         let mut array = [0; COUNT];
@@ -175,10 +175,10 @@ impl<R: Read> Source<R> {
     }
 
     /// Copies so many bytes.
-    pub fn copy(&mut self, mut count: u64, out: &mut Copied) -> Result<(), Damage> {
+    pub fn copy(&mut self, mut count: u64, out: &mut CopyBuffer) -> Result<(), RdbError> {
         while count > 0 {
             if self.start == self.end && !self.fill()? {
-                return Err(self.ended());
+                return Err(self.unexpected_eof());
             }
             let part = count.min((self.end - self.start) as u64) as usize;
             out.put(&self.buffer[self.start..self.start + part]);
@@ -190,7 +190,7 @@ impl<R: Read> Source<R> {
 
     /// Copies a number, and answers it; `Err` within: the kind of a string that has none.
     #[inline]
-    fn length_or_kind(&mut self, out: &mut Copied) -> Result<Result<u64, u8>, Damage> {
+    fn length_or_kind(&mut self, out: &mut CopyBuffer) -> Result<Result<u64, u8>, RdbError> {
         let first = self.byte()?;
         out.put(&[first]);
         let low = first & 0x3F;
@@ -212,19 +212,19 @@ impl<R: Read> Source<R> {
                 u64::from_be_bytes(bytes)
             }
             (3, kind) => return Ok(Err(kind)),
-            _ => return Err(self.damage("invalid length encoding")),
+            _ => return Err(self.corrupt("invalid length encoding")),
         }))
     }
 
     /// Copies a number.
-    pub fn length(&mut self, out: &mut Copied) -> Result<u64, Damage> {
+    pub fn length(&mut self, out: &mut CopyBuffer) -> Result<u64, RdbError> {
         let length = self.length_or_kind(out)?;
-        length.map_err(|_| self.damage("expected a number, found a string"))
+        length.map_err(|_| self.corrupt("expected a number, found a string"))
     }
 
     /// Copies a string as it is.
     #[inline]
-    pub fn string(&mut self, out: &mut Copied) -> Result<(), Damage> {
+    pub fn string(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         match self.length_or_kind(out)? {
             Ok(count) => self.copy(count, out),
             Err(kind) if kind < INTEGER_KINDS => self.copy(1 << kind, out),
@@ -233,12 +233,12 @@ impl<R: Read> Source<R> {
                 self.length(out)?;
                 self.copy(count, out)
             }
-            Err(_) => Err(self.damage("invalid string encoding")),
+            Err(_) => Err(self.corrupt("invalid string encoding")),
         }
     }
 
     /// Copies what has these shapes. It never takes longer than there are bytes.
-    pub fn shapes(&mut self, shapes: &[Shape], out: &mut Copied) -> Result<(), Damage> {
+    pub fn shapes(&mut self, shapes: &[Shape], out: &mut CopyBuffer) -> Result<(), RdbError> {
         for shape in shapes {
             match shape {
                 Shape::Length => drop(self.length(out)?),
@@ -251,7 +251,7 @@ impl<R: Read> Source<R> {
                         self.copy(u64::from(count), out)?;
                     }
                 }
-                Shape::Times(shapes) => {
+                Shape::Repeated(shapes) => {
                     for _ in 0..self.length(out)? {
                         self.shapes(shapes, out)?;
                     }
@@ -263,7 +263,7 @@ impl<R: Read> Source<R> {
         Ok(())
     }
 
-    fn module(&mut self, out: &mut Copied) -> Result<(), Damage> {
+    fn module(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         loop {
             match self.length(out)? {
                 0 => return Ok(()),
@@ -271,12 +271,12 @@ impl<R: Read> Source<R> {
                 3 => self.copy(4, out)?,
                 4 => self.copy(8, out)?,
                 5 => self.string(out)?,
-                _ => return Err(self.damage("invalid module value opcode")),
+                _ => return Err(self.corrupt("invalid module value opcode")),
             }
         }
     }
 
-    fn elements(&mut self, out: &mut Copied) -> Result<(), Damage> {
+    fn elements(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         let count = self.length(out)?;
         if self.length(out)? == 1 {
             self.length(out)?;
@@ -286,7 +286,7 @@ impl<R: Read> Source<R> {
             match self.length(out)? {
                 0 | 3 => self.string(out)?,
                 1 | 2 => self.copy(8, out)?,
-                _ => return Err(self.damage("invalid array element encoding")),
+                _ => return Err(self.corrupt("invalid array element encoding")),
             }
         }
         Ok(())

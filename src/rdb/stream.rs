@@ -38,33 +38,33 @@ const RELEASED: &[u8] = b"released";
 
 /// The stream that follows. `None`, here and below: the bytes make no sense.
 pub fn stream(
-    from: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     layout: Layout,
     limits: &EncodingLimits,
     rules: StreamRules,
 ) -> Option<Value> {
-    let (mut stream, bytes_max) = (Stream::new(limits), from.room());
-    for _ in 0..from.count()? {
-        let first = id(from.string()?.try_into().ok()?);
+    let (mut stream, bytes_max) = (Stream::new(limits), reader.budget());
+    for _ in 0..reader.count()? {
+        let first = id(reader.string()?.try_into().ok()?);
         let mut elements = Strings::default();
-        listpack(&from.string()?, &mut elements)?;
+        listpack(&reader.string()?, &mut elements)?;
         entries(first, &mut elements.iter(), &mut stream, limits, bytes_max)?;
     }
-    let len = from.count()?;
-    let last_id = numbers(from)?;
+    let len = reader.count()?;
+    let last_id = read_id(reader)?;
     let (mut max_deleted_id, mut added) = (StreamId::MIN, len as u64);
     if layout >= Layout::Counts {
         // The first id is that of the first entry.
-        numbers(from)?;
-        (max_deleted_id, added) = (numbers(from)?, from.count()? as u64);
+        read_id(reader)?;
+        (max_deleted_id, added) = (read_id(reader)?, reader.count()? as u64);
     }
     if stream.len() != len || stream.last_id() > last_id {
         return None;
     }
     stream.set_ids(last_id, Some(max_deleted_id), Some(added));
-    for _ in 0..from.count()? {
-        let name = from.string()?;
-        let mut group = group(from, layout, rules)?;
+    for _ in 0..reader.count()? {
+        let name = reader.string()?;
+        let mut group = group(reader, layout, rules)?;
         if layout == Layout::Entries && rules == StreamRules::V2 {
             group.entries_read = stream.added_up_to(group.last_id, rules);
         }
@@ -74,7 +74,7 @@ pub fn stream(
         stream.put_group(&name, group);
     }
     if layout >= Layout::Idempotent {
-        let idempotency = idempotency(from)?;
+        let idempotency = idempotency(reader)?;
         if rules == StreamRules::V2 {
             stream.set_idempotency(idempotency);
         }
@@ -83,24 +83,24 @@ pub fn stream(
 }
 
 /// The idempotency window, each producer's messages, and two counters.
-fn idempotency(from: &mut Reader<'_>) -> Option<Idempotency> {
-    let mut setting = |max: u32| Some(from.count()?.clamp(1, max as usize) as u32);
+fn idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
+    let mut setting = |max: u32| Some(reader.count()?.clamp(1, max as usize) as u32);
     let mut idempotency = Idempotency::new(IdempotencyWindow {
         duration_s: setting(STREAM_IDMP_DURATION_S_MAX)?,
         messages_max: setting(STREAM_IDMP_MESSAGES_MAX)?,
     });
-    for _ in 0..from.count()? {
-        let producer = from.string()?;
-        for _ in 0..from.count()? {
-            let (iid, id) = (from.string()?, numbers(from)?);
+    for _ in 0..reader.count()? {
+        let producer = reader.string()?;
+        for _ in 0..reader.count()? {
+            let (iid, id) = (reader.string()?, read_id(reader)?);
             // No command can name such a producer.
             if !producer.is_empty() {
                 idempotency.record(&producer, &iid, id);
             }
         }
     }
-    idempotency.added = from.count()? as u64;
-    idempotency.duplicates = from.count()? as u64;
+    idempotency.added = reader.count()? as u64;
+    idempotency.duplicates = reader.count()? as u64;
     Some(idempotency)
 }
 
@@ -147,37 +147,37 @@ fn entries<'e>(
     elements.next().is_none().then_some(())
 }
 
-fn group(from: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Group> {
-    let last_id = numbers(from)?;
+fn group(reader: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Group> {
+    let last_id = read_id(reader)?;
     let mut entries_read = None;
     if layout >= Layout::Counts {
         // -1 stands for unknown.
-        let read = from.count()? as u64;
+        let read = reader.count()? as u64;
         entries_read = i64::try_from(read).ok().map(|_| read);
     }
     let mut group = Group::new(last_id, entries_read);
     let mut pending: Vec<(StreamId, u64, u64)> = Vec::new();
-    for _ in 0..from.count()? {
-        let (id, delivered_ms) = (id(from.array()?), u64::from_le_bytes(from.array()?));
-        let deliveries = rules.capped(from.count()? as u64);
+    for _ in 0..reader.count()? {
+        let (id, delivered_ms) = (id(reader.array()?), u64::from_le_bytes(reader.array()?));
+        let deliveries = rules.capped(reader.count()? as u64);
         if pending.last().is_some_and(|last| last.0 >= id) {
             return None;
         }
         pending.push((id, delivered_ms, deliveries));
     }
-    for _ in 0..from.count()? {
-        let name = from.string()?;
-        let seen_ms = u64::from_le_bytes(from.array()?);
+    for _ in 0..reader.count()? {
+        let name = reader.string()?;
+        let seen_ms = u64::from_le_bytes(reader.array()?);
         let active_ms = match layout {
             Layout::Entries | Layout::Counts => Some(seen_ms),
-            _ => u64::try_from(i64::from_le_bytes(from.array()?)).ok(),
+            _ => u64::try_from(i64::from_le_bytes(reader.array()?)).ok(),
         };
         if group.consumer(&name).is_some() {
             return None;
         }
-        group.see(&name, seen_ms);
-        for _ in 0..from.count()? {
-            let id = id(from.array()?);
+        group.touch_consumer(&name, seen_ms);
+        for _ in 0..reader.count()? {
+            let id = id(reader.array()?);
             let found = pending
                 .binary_search_by_key(&id, |pending| pending.0)
                 .ok()?;
@@ -185,13 +185,13 @@ fn group(from: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Gr
                 return None;
             }
             let (_, delivered_ms, deliveries) = pending[found];
-            group.give(&name, id, delivered_ms, deliveries, seen_ms);
+            group.assign(&name, id, delivered_ms, deliveries, seen_ms);
         }
         group.set_active(&name, active_ms);
     }
     if layout >= Layout::Released {
-        for _ in 0..from.count()? {
-            let id = id(from.array()?);
+        for _ in 0..reader.count()? {
+            let id = id(reader.array()?);
             let found = pending.binary_search_by_key(&id, |pending| pending.0);
             if let Ok(at) = found
                 && rules == StreamRules::V2
@@ -204,7 +204,7 @@ fn group(from: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Gr
             match (group.pending_at(id), rules) {
                 (Some(_), _) => {}
                 (None, StreamRules::V1) => {
-                    group.give(RELEASED, id, delivered_ms, deliveries, delivered_ms)
+                    group.assign(RELEASED, id, delivered_ms, deliveries, delivered_ms)
                 }
                 (None, StreamRules::V2) => group.release(id, deliveries),
             }
@@ -223,10 +223,10 @@ fn id(bytes: [u8; 16]) -> StreamId {
 }
 
 /// An id as two numbers.
-fn numbers(from: &mut Reader<'_>) -> Option<StreamId> {
+fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
     Some(StreamId {
-        ms: from.count()? as u64,
-        seq: from.count()? as u64,
+        ms: reader.count()? as u64,
+        seq: reader.count()? as u64,
     })
 }
 
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_entries_share_have_a_bound() {
+    fn expansion_of_shared_field_names_is_limited() {
         let entries = 100;
         let mut packed = Listpack::new();
         for number in [entries, 0, 1] {
@@ -258,10 +258,10 @@ mod tests {
         for number in [entries, 1, entries - 1, 0] {
             put_length(number as u64, &mut content);
         }
-        let read = |room| {
-            let mut from = Reader::new(&content, room);
+        let read = |budget| {
+            let mut reader = Reader::new(&content, budget);
             stream(
-                &mut from,
+                &mut reader,
                 Layout::Entries,
                 &EncodingLimits::default(),
                 StreamRules::V2,

@@ -5,21 +5,21 @@ use crate::resp::{parse_double, parse_int};
 use crate::value::{EncodingLimits, Hash, Kind, List, Set, SortedSet, StreamRules, Text, Value};
 
 use super::INFLATION_MAX;
-use super::custom::{MODULE, read_own};
-use super::kinds::Dialect;
+use super::custom::{MODULE, read_custom};
 use super::packed::{intset, listpack, ziplist, zipmap};
 use super::reader::Reader;
 use super::stream::{Layout, stream};
 use super::strings::Strings;
+use super::types::Dialect;
 
 /// The value that is all of a payload's content. `None` where the bytes make no sense, or are of a kind that is
 /// not taken.
 pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> Option<Value> {
-    read_value_under(content, dialect, limits, StreamRules::V2)
+    read_value_with_rules(content, dialect, limits, StreamRules::V2)
 }
 
 /// As [`read_value`], for a logged command: a stream is read by the rules of its cluster version.
-pub fn read_value_under(
+pub fn read_value_with_rules(
     content: &[u8],
     dialect: Dialect,
     limits: &EncodingLimits,
@@ -35,7 +35,7 @@ pub fn read_value_under(
         (3, _) => scored(from, old_score, limits)?,
         (4, _) | (31, Dialect::Redis) => hash(&plain(from, 2)?, limits)?,
         (5, _) => scored(from, |from| from.array().map(f64::from_le_bytes), limits)?,
-        (MODULE, _) => read_own(from)?.into_value(),
+        (MODULE, _) => read_custom(from)?.into_value(),
         (9, _) => hash(&packed(from, zipmap)?, limits)?,
         (10, _) => list(&packed(from, ziplist)?, limits),
         (11, _) => set(&packed(from, intset)?, limits)?,
@@ -59,10 +59,10 @@ pub fn read_value_under(
             Some((from.string()?, from.string()?, at_ms))
         })?,
         (24, Dialect::Redis) => {
-            let least_ms = u64::from_le_bytes(from.array()?);
+            let earliest_ms = u64::from_le_bytes(from.array()?);
             expiring(from, limits, |from| {
-                let behind_ms = (from.count()? as u64).checked_sub(1);
-                let at_ms = behind_ms.map(|behind_ms| least_ms.saturating_add(behind_ms));
+                let delta_ms = (from.count()? as u64).checked_sub(1);
+                let at_ms = delta_ms.map(|delta_ms| earliest_ms.saturating_add(delta_ms));
                 Some((from.string()?, from.string()?, at_ms))
             })?
         }
@@ -125,13 +125,13 @@ fn node(from: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
 fn list(elements: &Strings, limits: &EncodingLimits) -> Value {
     let mut list = List::default();
     elements.iter().for_each(|element| list.push_back(element));
-    list.settle(limits);
+    list.update_encoding(limits);
     list.into_value()
 }
 
 /// `None`, here and below: something is there twice.
 fn set(members: &Strings, limits: &EncodingLimits) -> Option<Value> {
-    let mut set = Set::expecting(1, members.iter().next()?, limits);
+    let mut set = Set::with_size_hint(1, members.iter().next()?, limits);
     for member in members.iter() {
         set.insert(member, limits).then_some(())?;
     }
@@ -148,13 +148,13 @@ fn hash(fields: &Strings, limits: &EncodingLimits) -> Option<Value> {
 
 /// A hash of which some fields expire.
 #[derive(Default)]
-struct Expiring {
+struct ExpiringHashBuilder {
     hash: Hash,
     /// What is to expire: it makes the hash a large one, so it comes last.
     times: Vec<(Vec<u8>, u64)>,
 }
 
-impl Expiring {
+impl ExpiringHashBuilder {
     fn add(
         &mut self,
         field: &[u8],
@@ -182,7 +182,7 @@ fn expiring(
     limits: &EncodingLimits,
     next: impl Fn(&mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, Option<u64>)>,
 ) -> Option<Value> {
-    let mut fields = Expiring::default();
+    let mut fields = ExpiringHashBuilder::default();
     for _ in 0..from.count()? {
         let (field, value, at_ms) = next(from)?;
         fields.add(&field, &value, at_ms, limits)?;
@@ -194,7 +194,7 @@ fn expiring(
 fn expiring_listpack(from: &mut Reader<'_>, limits: &EncodingLimits) -> Option<Value> {
     let elements = packed(from, listpack)?;
     let mut elements = elements.iter();
-    let mut fields = Expiring::default();
+    let mut fields = ExpiringHashBuilder::default();
     while let Some(field) = elements.next() {
         let (value, at_ms) = (elements.next()?, parse_int(elements.next()?)?);
         let at_ms = u64::try_from(at_ms).ok()?;
@@ -210,12 +210,12 @@ fn expiring_listpack(from: &mut Reader<'_>, limits: &EncodingLimits) -> Option<V
 
 /// Fields in one place and their values in another, which may begin with the template's number.
 fn templated(fields: &Strings, values: &Strings, limits: &EncodingLimits) -> Option<Value> {
-    let ahead = values
+    let skipped = values
         .len()
         .checked_sub(fields.len())
-        .filter(|ahead| *ahead <= 1)?;
+        .filter(|skipped| *skipped <= 1)?;
     let mut hash = Hash::default();
-    for (field, value) in fields.iter().zip(values.iter().skip(ahead)) {
+    for (field, value) in fields.iter().zip(values.iter().skip(skipped)) {
         hash.insert(field, value, limits).then_some(())?;
     }
     Some(hash.into_value())
@@ -294,9 +294,9 @@ mod tests {
     fn stream_of_7_2() -> Vec<u8> {
         let mut bytes = [&[21], &STREAM[1..]].concat();
         for name in [b"\x01c", b"\x01d", b"\x01e"] {
-            let begin = memchr::memmem::rfind(&bytes, name).expect("the consumer's name");
+            let start = memchr::memmem::rfind(&bytes, name).expect("the consumer's name");
             // Behind the name it says when it was seen.
-            let at = begin + name.len() + 8;
+            let at = start + name.len() + 8;
             bytes.splice(at..at, [255; 8]);
         }
         bytes
@@ -314,10 +314,10 @@ mod tests {
         ];
         let four = string(&four.concat());
         let with = |kind: &[u8], rest: &[u8]| [kind, rest].concat();
-        let shown = "5-10 event a job 1 6-0 event b job 2 7-1 event c job 3 g: c 6-0 d 7-1 e h:";
+        let expected = "5-10 event a job 1 6-0 event b job 2 7-1 event c job 3 g: c 6-0 d 7-1 e h:";
         vec![
-            (STREAM.to_vec(), shown),
-            (stream_of_7_2(), shown),
+            (STREAM.to_vec(), expected),
+            (stream_of_7_2(), expected),
             (with(&[10], &string(&ZIPLIST)), "a 1 300 b -1"),
             (
                 with(&[14, 2], &[&four[..], &four].concat()),
@@ -337,7 +337,7 @@ mod tests {
         ]
     }
 
-    fn show(value: &Value) -> String {
+    fn render(value: &Value) -> String {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let words: Vec<String> = match value {
             Value::String(string) => vec![text(&string.as_bytes())],
@@ -355,14 +355,14 @@ mod tests {
                     .flat_map(|(member, score)| [text(member), score.to_string()])
                     .collect()
             }
-            Value::Stream(stream) => show_stream(stream),
-            Value::Custom(own) => vec![own.name().to_string()],
+            Value::Stream(stream) => render_stream(stream),
+            Value::Custom(custom) => vec![custom.name().to_string()],
         };
         words.join(" ")
     }
 
     /// Entries, then each group with its consumers and what is pending with them.
-    fn show_stream(stream: &Stream) -> Vec<String> {
+    fn render_stream(stream: &Stream) -> Vec<String> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let id = |id: StreamId| format!("{}-{}", id.ms, id.seq);
         let mut words = Vec::new();
@@ -375,7 +375,7 @@ mod tests {
             words.push(text(name) + ":");
             for consumer in group.consumers() {
                 words.push(text(&consumer.name));
-                let pending = group.pending_with(consumer, StreamId::MIN);
+                let pending = group.pending_of(consumer, StreamId::MIN);
                 words.extend(pending.map(|pending| id(pending.id)));
             }
         }
@@ -383,16 +383,16 @@ mod tests {
     }
 
     #[test]
-    fn forms_of_other_versions_are_read() {
+    fn encodings_of_other_versions_are_decoded() {
         for (content, expected) in contents() {
             let value = read_value(&content, Dialect::Redis, &EncodingLimits::default());
             let value = value.unwrap_or_else(|| panic!("{content:?}"));
-            assert_eq!(show(&value), expected);
+            assert_eq!(render(&value), expected);
         }
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused() {
+    fn malformed_values_are_rejected() {
         for content in [
             &[][..],
             &[0],
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_contents_do_no_harm() {
+    fn mutated_payloads_do_not_panic() {
         let mut random = StdRng::seed_from_u64(3);
         let contents = contents();
         for round in 0..40_000 {
@@ -428,7 +428,7 @@ mod tests {
             }
             if let Some(value) = read_value(&content, Dialect::Redis, &EncodingLimits::default()) {
                 assert!(!value.is_empty_collection());
-                show(&value);
+                render(&value);
             }
         }
     }

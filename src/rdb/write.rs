@@ -7,8 +7,8 @@ use crate::value::{
     ValueRef,
 };
 
-use super::custom::{MODULE, write_own};
-use super::lzf::Packer;
+use super::custom::{MODULE, write_custom};
+use super::lzf::Compressor;
 use super::packed::Listpack;
 use super::reader::{put_length, put_number, put_string};
 use super::receiver::Receiver;
@@ -52,7 +52,7 @@ const COMPRESSED: u8 = 0xC3;
 
 /// For whom a value is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum RdbFormat {
     /// For Redis and Valkey since 5. Of a stream it does not say how many entries there ever were, nor when
     /// consumers were active.
     Plain,
@@ -64,13 +64,13 @@ pub enum Form {
 }
 
 /// What a value is appended to.
-pub(super) struct Out<'o> {
+pub(super) struct RdbOutput<'o> {
     pub bytes: &'o mut Vec<u8>,
     /// Compresses strings, where they are to be.
-    pub packer: Option<&'o mut Packer>,
+    pub compressor: Option<&'o mut Compressor>,
 }
 
-impl Deref for Out<'_> {
+impl Deref for RdbOutput<'_> {
     type Target = Vec<u8>;
 
     fn deref(&self) -> &Vec<u8> {
@@ -78,28 +78,28 @@ impl Deref for Out<'_> {
     }
 }
 
-impl DerefMut for Out<'_> {
+impl DerefMut for RdbOutput<'_> {
     fn deref_mut(&mut self) -> &mut Vec<u8> {
         self.bytes
     }
 }
 
-impl Out<'_> {
+impl RdbOutput<'_> {
     /// Appends a string, in the shortest of its forms.
     #[inline]
     pub fn string(&mut self, text: &[u8]) {
-        match &mut self.packer {
-            Some(packer) if text.len() >= COMPRESSED_MIN => {
-                put_compressed(text, packer, self.bytes);
+        match &mut self.compressor {
+            Some(compressor) if text.len() >= COMPRESSED_MIN => {
+                put_compressed(text, compressor, self.bytes);
             }
             _ => put_string(text, self.bytes),
         }
     }
 }
 
-fn put_compressed(text: &[u8], packer: &mut Packer, out: &mut Vec<u8>) {
+fn put_compressed(text: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) {
     let mut packed = Vec::with_capacity(text.len());
-    if !packer.pack(text, text.len() - COMPRESSED_GAIN, &mut packed) {
+    if !compressor.compress(text, text.len() - COMPRESSED_GAIN, &mut packed) {
         return put_string(text, out);
     }
     out.push(COMPRESSED);
@@ -109,48 +109,48 @@ fn put_compressed(text: &[u8], packer: &mut Packer, out: &mut Vec<u8>) {
 }
 
 /// Appends a value's kind and content. O(size of the value).
-pub fn write_value(value: ValueRef<'_>, form: Form, out: &mut Vec<u8>) {
-    out.push(kind_of(value, form));
-    let mut out = Out {
+pub fn write_value(value: ValueRef<'_>, format: RdbFormat, out: &mut Vec<u8>) {
+    out.push(kind_of(value, format));
+    let mut out = RdbOutput {
         bytes: out,
-        packer: None,
+        compressor: None,
     };
-    write_content(value, form, &mut out);
+    write_content(value, format, &mut out);
 }
 
-pub(super) fn kind_of(value: ValueRef<'_>, form: Form) -> u8 {
+pub(super) fn kind_of(value: ValueRef<'_>, format: RdbFormat) -> u8 {
     match value {
         ValueRef::String(_) => STRING,
         ValueRef::List(_) => LIST,
         ValueRef::Set(_) => SET,
-        ValueRef::Hash(hash) => kind_of_hash(hash, form),
+        ValueRef::Hash(hash) => kind_of_hash(hash, format),
         ValueRef::SortedSet(_) => SORTED_SET,
         ValueRef::Custom(_) => MODULE,
-        ValueRef::Stream(stream) => kind_of_stream(stream, form),
+        ValueRef::Stream(stream) => kind_of_stream(stream, format),
     }
 }
 
-fn kind_of_hash(hash: &Hash, form: Form) -> u8 {
-    match form {
+fn kind_of_hash(hash: &Hash, format: RdbFormat) -> u8 {
+    match format {
         _ if hash.next_expiry_ms().is_none() => HASH,
-        Form::For(receiver) => receiver.expiring_hash_type().unwrap_or(HASH),
-        Form::Plain | Form::Exact => HASH_METADATA,
+        RdbFormat::For(receiver) => receiver.expiring_hash_type().unwrap_or(HASH),
+        RdbFormat::Plain | RdbFormat::Exact => HASH_METADATA,
     }
 }
 
-fn kind_of_stream(stream: &Stream, form: Form) -> u8 {
+fn kind_of_stream(stream: &Stream, format: RdbFormat) -> u8 {
     let has_released = |(_, group): (&[u8], &Group)| group.released().next().is_some();
-    match form {
-        Form::For(receiver) => receiver.stream_type(stream),
+    match format {
+        RdbFormat::For(receiver) => receiver.stream_type(stream),
         _ if stream.idempotency().is_some() || stream.groups().any(has_released) => FULL_STREAM,
-        Form::Plain => STREAM,
-        Form::Exact => EXACT_STREAM,
+        RdbFormat::Plain => STREAM,
+        RdbFormat::Exact => EXACT_STREAM,
     }
 }
 
 /// Appends what stands behind the kind.
 #[inline]
-pub(super) fn write_content(value: ValueRef<'_>, form: Form, out: &mut Out<'_>) {
+pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut RdbOutput<'_>) {
     match value {
         ValueRef::String(StringRef::Int(number)) if put_number(number, out) => {}
         ValueRef::String(string) => out.string(&string.as_bytes()),
@@ -168,7 +168,7 @@ pub(super) fn write_content(value: ValueRef<'_>, form: Form, out: &mut Out<'_>) 
                 }
             }
         }
-        ValueRef::Hash(hash) => write_hash(hash, kind_of_hash(hash, form), out),
+        ValueRef::Hash(hash) => write_hash(hash, kind_of_hash(hash, format), out),
         ValueRef::SortedSet(set) => {
             put_length(set.len() as u64, out);
             for (member, score) in set.iter() {
@@ -176,22 +176,22 @@ pub(super) fn write_content(value: ValueRef<'_>, form: Form, out: &mut Out<'_>) 
                 out.extend_from_slice(&score.to_le_bytes());
             }
         }
-        ValueRef::Stream(stream) => write_stream(stream, form, out),
-        ValueRef::Custom(own) => write_own(own, out),
+        ValueRef::Stream(stream) => write_stream(stream, format, out),
+        ValueRef::Custom(custom) => write_custom(custom, out),
     }
 }
 
-fn write_hash(hash: &Hash, kind: u8, out: &mut Out<'_>) {
-    let least_ms = hash.next_expiry_ms().filter(|_| kind == HASH_METADATA);
-    if let Some(least_ms) = least_ms {
-        out.extend_from_slice(&least_ms.to_le_bytes());
+fn write_hash(hash: &Hash, kind: u8, out: &mut RdbOutput<'_>) {
+    let earliest_ms = hash.next_expiry_ms().filter(|_| kind == HASH_METADATA);
+    if let Some(earliest_ms) = earliest_ms {
+        out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
     put_length(hash.len() as u64, out);
     for (field, value) in hash.iter() {
-        if let Some(least_ms) = least_ms {
+        if let Some(earliest_ms) = earliest_ms {
             let at_ms = hash.expiry_ms(field);
             put_length(
-                at_ms.map_or(0, |at_ms| (at_ms - least_ms).saturating_add(1)),
+                at_ms.map_or(0, |at_ms| (at_ms - earliest_ms).saturating_add(1)),
                 out,
             );
         }
@@ -205,14 +205,14 @@ fn write_hash(hash: &Hash, kind: u8, out: &mut Out<'_>) {
     }
 }
 
-fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
-    let kind = kind_of_stream(stream, form);
+fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
+    let kind = kind_of_stream(stream, format);
     let (mut nodes, mut count) = (Vec::new(), 0);
     let mut entries = stream.range(StreamId::MIN, StreamId::MAX).peekable();
     while entries.peek().is_some() {
-        let mut nodes = Out {
+        let mut nodes = RdbOutput {
             bytes: &mut nodes,
-            packer: out.packer.as_deref_mut(),
+            compressor: out.compressor.as_deref_mut(),
         };
         write_node(&mut entries, &mut nodes);
         count += 1;
@@ -237,7 +237,7 @@ fn write_stream(stream: &Stream, form: Form, out: &mut Out<'_>) {
     }
 }
 
-fn write_idempotency(idempotency: &Idempotency, out: &mut Out<'_>) {
+fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
     let window = idempotency.window();
     put_length(window.duration_s.into(), out);
     put_length(window.messages_max.into(), out);
@@ -255,7 +255,7 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut Out<'_>) {
 }
 
 /// Appends the next entries, as `stream.rs` says. What the first is made of is said once.
-fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut Out<'_>) {
+fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut RdbOutput<'_>) {
     let (mut node, mut bytes) = (Vec::new(), 0);
     while node.len() < NODE_ENTRIES
         && bytes < NODE_BYTES
@@ -302,7 +302,7 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
     out.string(&listpack.finish());
 }
 
-fn write_group(group: &Group, kind: u8, out: &mut Out<'_>) {
+fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
     let is_exact = kind >= EXACT_STREAM;
     put_id(group.last_id, out);
     if kind >= COUNTED_STREAM {
@@ -340,7 +340,7 @@ fn write_group(group: &Group, kind: u8, out: &mut Out<'_>) {
         put_consumer(b"", 0, None, Vec::new());
     }
     for consumer in group.consumers() {
-        let pending = group.pending_with(consumer, StreamId::MIN);
+        let pending = group.pending_of(consumer, StreamId::MIN);
         let ids = pending.map(|pending| pending.id).collect();
         put_consumer(&consumer.name, consumer.seen_ms, consumer.active_ms, ids);
     }
@@ -389,9 +389,9 @@ mod tests {
         }
         stream.delete(StreamId { ms: 6, seq: 1 });
         let mut group = Group::new(StreamId { ms: 9, seq: 2 }, Some(11));
-        group.see(b"idle", 5);
+        group.touch_consumer(b"idle", 5);
         for ms in 5..9 {
-            group.give(b"busy", StreamId { ms, seq: 2 }, 1000 + ms, 3, 70_000);
+            group.assign(b"busy", StreamId { ms, seq: 2 }, 1000 + ms, 3, 70_000);
         }
         stream.put_group(b"group", group);
         stream.put_group(b"7", Group::new(StreamId::MIN, None));
@@ -411,7 +411,7 @@ mod tests {
             expiring.insert(text, b"value", &limits());
             scores.insert(text, number as f64 / 7.0, &limits());
         }
-        list.settle(&limits());
+        list.update_encoding(&limits());
         expiring.set_expiry(b"-900", Some(1_900_000_000_000));
         expiring.set_expiry(b"-823", Some(1_800_000_000_000));
         let strings = [&b"text"[..], b"-12", b"9223372036854775807", b""];
@@ -428,10 +428,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn values_round_trip() {
         for value in values() {
             let mut exact = Vec::new();
-            write_value(value.view(), Form::Exact, &mut exact);
+            write_value(value.view(), RdbFormat::Exact, &mut exact);
             let read = read_value(&exact, Dialect::Redis, &limits());
             let read = read.unwrap_or_else(|| panic!("{}", value.type_name()));
             if value.type_name() != "stream" {
@@ -439,10 +439,10 @@ mod tests {
             }
             // Blocks of a stream are made anew: it is written as it was.
             let mut again = Vec::new();
-            write_value(read.view(), Form::Exact, &mut again);
+            write_value(read.view(), RdbFormat::Exact, &mut again);
             assert!(again == exact, "{}", value.type_name());
             let mut plain = Vec::new();
-            write_value(value.view(), Form::Plain, &mut plain);
+            write_value(value.view(), RdbFormat::Plain, &mut plain);
             assert!(read_value(&plain, Dialect::Redis, &limits()).is_some());
         }
     }

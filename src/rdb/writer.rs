@@ -5,11 +5,11 @@ use crc::{Digest, Table};
 use crate::limits::EXPIRY_MS_MAX;
 use crate::value::ValueRef;
 
-use super::lzf::Packer;
+use super::lzf::Compressor;
 use super::reader::{put_length, put_string};
 use super::receiver::Receiver;
-use super::write::{EXACT_STREAM, Form, Out, kind_of, write_content};
-use super::{CHECKSUM, FUNCTIONS_VERSION, WRITTEN_VERSION, active_times};
+use super::write::{EXACT_STREAM, RdbFormat, RdbOutput, kind_of, write_content};
+use super::{BASE_VERSION, CHECKSUM, FUNCTIONS_VERSION, active_times};
 
 pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.push(250);
@@ -20,34 +20,34 @@ pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
 /// Writes into memory, from where it is taken now and then. Long strings are compressed.
 pub struct FileWriter {
     out: Vec<u8>,
-    form: Form,
+    format: RdbFormat,
     digest: Digest<'static, u64, Table<16>>,
     db: Option<u64>,
-    packer: Packer,
+    compressor: Compressor,
 }
 
 impl FileWriter {
     /// Begins a file with these names and texts about it. `has_functions`: libraries are to come, which no
     /// server before Redis 7.0 reads.
-    pub fn new(form: Form, has_functions: bool, about: &[(&str, &str)]) -> FileWriter {
+    pub fn new(format: RdbFormat, has_functions: bool, aux: &[(&str, &str)]) -> FileWriter {
         static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
         let version = match has_functions {
             true => FUNCTIONS_VERSION,
-            false => WRITTEN_VERSION,
+            false => BASE_VERSION,
         };
-        let header = match form {
-            Form::For(receiver) => receiver.header(),
-            Form::Plain | Form::Exact => None,
+        let header = match format {
+            RdbFormat::For(receiver) => receiver.header(),
+            RdbFormat::Plain | RdbFormat::Exact => None,
         };
         let header = header.unwrap_or_else(|| format!("REDIS{version:04}"));
         let mut writer = FileWriter {
             out: header.into_bytes(),
-            form,
+            format,
             digest: SUM.digest(),
             db: None,
-            packer: Packer::new(),
+            compressor: Compressor::new(),
         };
-        for (name, text) in about {
+        for (name, text) in aux {
             writer.aux(name.as_bytes(), text.as_bytes());
         }
         writer
@@ -82,20 +82,20 @@ impl FileWriter {
 
     /// A key with its value. `expires_at_ms`: 0 for never.
     pub fn entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
-        let (mut form, mut kind) = (self.form, kind_of(value, self.form));
+        let (mut format, mut kind) = (self.format, kind_of(value, self.format));
         if let ValueRef::Stream(stream) = value
-            && (form, kind) == (Form::For(Receiver::Lossless), EXACT_STREAM)
+            && (format, kind) == (RdbFormat::For(Receiver::Lossless), EXACT_STREAM)
         {
             self.aux(active_times::FIELD, &active_times::encode(stream));
-            form = Form::For(Receiver::Redis(FUNCTIONS_VERSION));
-            kind = kind_of(value, form);
+            format = RdbFormat::For(Receiver::Redis(FUNCTIONS_VERSION));
+            kind = kind_of(value, format);
         }
         self.encoded_entry(db, key, expires_at_ms, kind, &[]);
-        let mut out = Out {
+        let mut out = RdbOutput {
             bytes: &mut self.out,
-            packer: Some(&mut self.packer),
+            compressor: Some(&mut self.compressor),
         };
-        write_content(value, form, &mut out);
+        write_content(value, format, &mut out);
     }
 
     /// The same for a value that is already encoded, as type `kind`.

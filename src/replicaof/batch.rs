@@ -1,6 +1,6 @@
 //! Commands of the source that are logged together, with the writes that were dropped among them.
 
-use crate::catalog::{Dropped, Reached, Source};
+use crate::catalog::{Dropped, Source, SourcePosition};
 use crate::command::dropped_writes;
 
 use super::Cluster;
@@ -53,8 +53,8 @@ impl Batch {
         mut self,
         cluster: &impl Cluster,
         source: &Source,
-        from: &Reached,
-        to: &Reached,
+        from: &SourcePosition,
+        to: &SourcePosition,
         is_durable: bool,
     ) -> Result<Option<Dropped>, String> {
         self.arguments[0] = source.number.to_string().into_bytes();
@@ -63,7 +63,7 @@ impl Batch {
         for (reason, count) in self.dropped.reasons() {
             self.arguments.push(dropped_writes(reason, *count));
         }
-        let applied = cluster.step(&self.arguments, is_durable)?;
+        let applied = cluster.log_batch(&self.arguments, is_durable)?;
         if let Some(first) = applied.first_error {
             let failed = applied.failed;
             tracing::warn!("{failed} replicated commands failed; first error: {first}");

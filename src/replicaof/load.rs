@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use crate::catalog::{Dropped, Phase, Reached, Source};
+use crate::catalog::{Dropped, Phase, Source, SourcePosition};
 use crate::clock;
 use crate::limits::{DATABASES, RDB_PART_BYTES};
 use crate::rdb::{Dialect, Entry, FileReader, Item, read_value, seal, version_for};
@@ -17,7 +17,7 @@ use super::batch::Batch;
 use super::translate::{append, command, database, missing_database};
 
 /// How often the source is told that somebody is there.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads from a connection that is written to in between.
 struct Shared<'r>(&'r RefCell<&'r mut RespClient>);
@@ -37,37 +37,37 @@ pub fn load(
     cluster: &impl Cluster,
     source: &Source,
     remote: &mut RespClient,
-    behind: &Trailer,
-    mut to: Reached,
-) -> Result<(Reached, Option<Dropped>), String> {
+    trailer: &Trailer,
+    mut to: SourcePosition,
+) -> Result<(SourcePosition, Option<Dropped>), String> {
     let (rest, dropped) = {
         let remote = RefCell::new(&mut *remote);
         let reader = FileReader::new(Shared(&remote)).map_err(|damage| damage.to_string())?;
-        take_all(cluster, source, reader, &remote, &mut to)?
+        load_items(cluster, source, reader, &remote, &mut to)?
     };
     remote.put_back(&rest);
-    if let Trailer::Mark(mark) = behind {
+    if let Trailer::EofMarker(mark) = trailer {
         while remote.pending().len() < mark.len() {
             remote.fill().map_err(|error| error.to_string())?;
         }
         if !remote.pending().starts_with(mark) {
             return Err("full sync failed: the EOF mark does not match".into());
         }
-        remote.take(mark.len());
+        remote.consume(mark.len());
     }
     Ok((to, dropped))
 }
 
 /// Answers what was read behind the data, and the dropped keys.
-fn take_all<'r>(
+fn load_items<'r>(
     cluster: &impl Cluster,
     source: &Source,
     mut reader: FileReader<Shared<'r>>,
     remote: &'r RefCell<&'r mut RespClient>,
-    to: &mut Reached,
+    to: &mut SourcePosition,
 ) -> Result<(Vec<u8>, Option<Dropped>), String> {
     // Steps of an earlier attempt, which may still come into the log, are no part of this one.
-    let at = Reached {
+    let at = SourcePosition {
         phase: Phase::Loading,
         id: rand::random::<u64>().to_string(),
         offset: 0,
@@ -77,9 +77,9 @@ fn take_all<'r>(
     for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
         batch.push(command(words, 0)?);
     }
-    batch.commit(cluster, source, &source.reached, &at, false)?;
+    batch.commit(cluster, source, &source.position, &at, false)?;
     let mut batch = Batch::default();
-    let (mut told, mut has_more_databases) = (Instant::now(), false);
+    let (mut last_keepalive, mut has_more_databases) = (Instant::now(), false);
     loop {
         let dialect = reader.dialect();
         match reader.next_item().map_err(|damage| damage.to_string())? {
@@ -94,7 +94,7 @@ fn take_all<'r>(
                 }
             }
             Item::Entry(entry) => {
-                if let Err(why) = take(&entry, dialect, &mut batch) {
+                if let Err(why) = add_entry(&entry, dialect, &mut batch) {
                     tracing::warn!("full sync skipped a key: {why}");
                     batch.drop_write("unreadable value in the snapshot");
                 }
@@ -102,36 +102,39 @@ fn take_all<'r>(
             Item::Library(code) => {
                 batch.push(command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], 0)?)
             }
-            Item::LeftOut(left_out) => {
-                match (left_out.key.escape_ascii(), &left_out.what) {
-                    (_, what) if left_out.key.is_empty() => {
+            Item::Skipped(skipped) => {
+                match (skipped.key.escape_ascii(), &skipped.description) {
+                    (_, what) if skipped.key.is_empty() => {
                         tracing::warn!("full sync skipped {what}")
                     }
                     (key, what) => tracing::warn!("full sync skipped key '{key}': {what}"),
                 }
-                batch.drop_write(&format!("unsupported in the snapshot: {}", left_out.what));
+                batch.drop_write(&format!(
+                    "unsupported in the snapshot: {}",
+                    skipped.description
+                ));
             }
             // A replica passes on its master's stream, which does not select the database again.
-            Item::About(b"repl-stream-db", text) => {
+            Item::Aux(b"repl-stream-db", text) => {
                 let db = parse_int(text).ok_or("invalid repl-stream-db in the snapshot")?;
                 to.db = database(db.max(0));
             }
-            Item::About(..) => {}
+            Item::Aux(..) => {}
         }
         if batch.bytes >= RDB_PART_BYTES {
             std::mem::take(&mut batch).commit(cluster, source, &at, &at, false)?;
         }
-        if told.elapsed() >= SIGN_OF_LIFE {
-            told = Instant::now();
+        if last_keepalive.elapsed() >= KEEPALIVE_INTERVAL {
+            last_keepalive = Instant::now();
             remote
                 .borrow_mut()
                 .send(b"\n")
                 .map_err(|error| error.to_string())?;
             let position = reader.position();
             cluster.report(&mut |report| {
-                (report.loaded_bytes, report.heard_ms) = (position, clock::now_ms());
+                (report.loaded_bytes, report.last_io_ms) = (position, clock::now_ms());
             });
-            if !cluster.still_follows(source) {
+            if !cluster.should_replicate(source) {
                 return Err("full sync cancelled: the source or the leader has changed".into());
             }
         }
@@ -143,7 +146,7 @@ fn take_all<'r>(
 }
 
 /// Of a database that is here.
-fn take(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
+fn add_entry(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
     let db = entry.db as u8;
     let limits = EncodingLimits::default();
     let value = || {

@@ -30,19 +30,19 @@ mod session;
 mod stream;
 mod translate;
 
-pub use translate::{absolute, append};
+pub use translate::{append, with_absolute_expiry};
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::catalog::{Dropped, Source};
-use crate::client::FollowReport;
+use crate::client::SourceLinkStatus;
 use crate::command::OVERTAKEN;
 use crate::resp_client::Endpoint;
 
 /// After how long a source is tried again that cannot be followed: first, and at most.
-const AGAIN_MIN: Duration = Duration::from_millis(200);
-const AGAIN_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The outcome of a step.
 pub struct Applied {
@@ -59,7 +59,7 @@ pub trait Cluster {
     fn await_source(&self, at_least: Duration) -> Option<Arc<Source>>;
 
     /// Whether that has not changed.
-    fn still_follows(&self, source: &Source) -> bool;
+    fn should_replicate(&self, source: &Source) -> bool;
 
     /// The cluster version.
     fn version(&self) -> u16;
@@ -71,52 +71,52 @@ pub trait Cluster {
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String>;
 
     /// Writes a step into the log, and waits until a quorum has it, on disk where it `is_durable`.
-    fn step(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
+    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
 
     /// Tells how it goes.
-    fn report(&self, change: &mut dyn FnMut(&mut FollowReport));
+    fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));
 }
 
 /// Follows whatever there is to follow, until the node ends.
-pub fn follow_sources(cluster: &impl Cluster) {
-    let (mut again, mut last) = (Duration::ZERO, String::new());
-    while let Some(source) = cluster.await_source(again) {
-        let followed = session::follow(cluster, &source);
+pub fn run_replication(cluster: &impl Cluster) {
+    let (mut backoff, mut last_error) = (Duration::ZERO, String::new());
+    while let Some(source) = cluster.await_source(backoff) {
+        let result = session::replicate(cluster, &source);
         cluster.report(&mut |report| report.is_connected = false);
-        let Err(trouble) = followed else {
-            (again, last) = (AGAIN_MIN, String::new());
+        let Err(error) = result else {
+            (backoff, last_error) = (BACKOFF_MIN, String::new());
             continue;
         };
         // Another leader, or REPLICAOF, was first: no trouble, but a reason to look anew.
-        let is_overtaken = trouble.text.starts_with(OVERTAKEN);
+        let is_superseded = error.text.starts_with(OVERTAKEN);
         // What is the same again is said once.
-        if trouble.text != last && !is_overtaken {
+        if error.text != last_error && !is_superseded {
             tracing::warn!(
                 "replication from {}:{} failed: {}",
                 crate::config::redact(&source.host),
                 source.port,
-                trouble.text
+                error.text
             );
-            last.clone_from(&trouble.text);
+            last_error.clone_from(&error.text);
         }
-        cluster.report(&mut |report| report.trouble.clone_from(&trouble.text));
-        again = match trouble.is_transient || is_overtaken {
-            true => AGAIN_MIN,
-            false => (again * 2).clamp(AGAIN_MIN, AGAIN_MAX),
+        cluster.report(&mut |report| report.error.clone_from(&error.text));
+        backoff = match error.is_transient || is_superseded {
+            true => BACKOFF_MIN,
+            false => (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
         };
     }
 }
 
 /// Why following has ended.
-struct Trouble {
+struct LinkError {
     text: String,
     /// The next attempt needs no backoff.
     is_transient: bool,
 }
 
-impl From<String> for Trouble {
-    fn from(text: String) -> Trouble {
-        Trouble {
+impl From<String> for LinkError {
+    fn from(text: String) -> LinkError {
+        LinkError {
             text,
             is_transient: false,
         }

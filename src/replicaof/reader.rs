@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_over_a_limit_are_skipped_wherever_the_input_is_cut() {
+    fn oversized_commands_are_skipped_at_any_input_split() {
         let mut stream = b"\nSET k v\r\n".to_vec();
         encode_command(&["SET", "k", "eleven\r\n*1\n", "NX"], &mut stream);
         encode_command(
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn other_input_is_an_error() {
+    fn malformed_input_is_an_error() {
         let endless = vec![b'*'; INLINE_BYTES_MAX + 1];
         for input in [&b"*x\r\n"[..], b"*1\r\n:1\r\n", b"*1\r\n$-1\r\n", &endless] {
             assert!(CommandReader::default().feed(input).is_err());

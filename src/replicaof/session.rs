@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::catalog::{Phase, Reached, Source, version};
+use crate::catalog::{Phase, Source, SourcePosition, version};
 use crate::clock;
 use crate::resp_client::{Info, Reply, RespClient, await_file};
 
 use super::batch::Batch;
 use super::load::load;
 use super::stream::Stream;
-use super::{Cluster, Trouble};
+use super::{Cluster, LinkError};
 
 /// How long the source may be silent: it pings every 10 seconds unless it is told otherwise, and says that it
 /// lives while it prepares its data.
@@ -20,40 +20,40 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const VALKEY_VERSION: &str = "9.2.0";
 
 /// What the source has agreed to.
-enum Begin {
+enum Resync {
     /// All of its data comes, and then what it wrote from this offset on.
-    Anew(Reached),
+    Full(SourcePosition),
     /// What it has written since.
-    Onward(Reached),
+    Partial(SourcePosition),
 }
 
 /// Follows a source until it is not to be followed any more.
 ///
 /// # Errors
 /// Why it cannot be.
-pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
+pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkError> {
     let endpoint = cluster.endpoint(source)?;
     let mut remote = endpoint.connect(TIMEOUT)?;
-    greet(&mut remote)?;
+    handshake(&mut remote)?;
     let is_cluster_node = is_cluster_node(&mut remote)?;
     cluster.report(&mut |report| report.is_cluster_node = is_cluster_node);
-    let here = &source.reached;
-    let is_synced = here.phase == Phase::Following;
+    let current = &source.position;
+    let is_synced = current.phase == Phase::Streaming;
     let is_counted = source.dropped.is_some();
     let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
     if !can_resume {
         // A new leader may not have heard yet how far the cluster is. All would be sent again for nothing.
-        Batch::default().commit(cluster, source, here, here, false)?;
+        Batch::default().commit(cluster, source, current, current, false)?;
     }
-    let (reached, dropped) = match ask(&mut remote, here, can_resume)? {
-        Begin::Onward(reached) => {
-            if reached != *here {
+    let (position, dropped) = match send_psync(&mut remote, current, can_resume)? {
+        Resync::Partial(position) => {
+            if position != *current {
                 // The next step begins where the log says that the cluster is.
-                Batch::default().commit(cluster, source, here, &reached, false)?;
+                Batch::default().commit(cluster, source, current, &position, false)?;
             }
-            (reached, source.dropped.clone())
+            (position, source.dropped.clone())
         }
-        Begin::Anew(to) => {
+        Resync::Full(to) => {
             if is_synced && !can_resume {
                 tracing::warn!(
                     "full sync from {endpoint}: dropped writes were not counted before the upgrade"
@@ -66,8 +66,8 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
                 );
             }
             tracing::info!("full sync from {endpoint} started");
-            let behind = await_file(&mut remote)?;
-            let loaded = load(cluster, source, &mut remote, &behind, to)?;
+            let trailer = await_file(&mut remote)?;
+            let loaded = load(cluster, source, &mut remote, &trailer, to)?;
             tracing::info!(
                 "full sync from {endpoint} finished at offset {}",
                 loaded.0.offset
@@ -81,26 +81,26 @@ pub fn follow(cluster: &impl Cluster, source: &Source) -> Result<(), Trouble> {
         );
     }
     cluster.report(&mut |report| {
-        (report.is_connected, report.heard_ms) = (true, clock::now_ms());
-        report.offset_received = reached.offset;
-        report.trouble.clear();
+        (report.is_connected, report.last_io_ms) = (true, clock::now_ms());
+        report.offset_received = position.offset;
+        report.error.clear();
     });
-    Stream::new(cluster, source, reached, dropped).follow(&mut remote)
+    Stream::new(cluster, source, position, dropped).replicate(&mut remote)
 }
 
 /// Says what this understands. Not where it listens: a Sentinel would take it for a replica that it may command.
-fn greet(remote: &mut RespClient) -> Result<(), String> {
-    let asked: [&[&str]; 3] = [
+fn handshake(remote: &mut RespClient) -> Result<(), String> {
+    let requests: [&[&str]; 3] = [
         &["PING"],
         &[
             "REPLCONF", "capa", "eof", "capa", "psync2", "capa", "quorate",
         ],
         &["REPLCONF", "version", VALKEY_VERSION],
     ];
-    for words in asked {
-        let answer = remote.call(words).map_err(|error| error.to_string())?;
+    for words in requests {
+        let reply = remote.call(words).map_err(|error| error.to_string())?;
         // An old server does not know all of it, and does without.
-        if let Reply::Error(text) = answer
+        if let Reply::Error(text) = reply
             && (words[0] == "PING" || text.starts_with("NOAUTH") || text.starts_with("NOPERM"))
         {
             return Err(format!("{text} (check masteruser and masterauth)"));
@@ -117,11 +117,15 @@ fn is_cluster_node(remote: &mut RespClient) -> Result<bool, String> {
     Ok(Info::of(&info).is_cluster() == Some(true))
 }
 
-fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Begin, String> {
+fn send_psync(
+    remote: &mut RespClient,
+    position: &SourcePosition,
+    can_resume: bool,
+) -> Result<Resync, String> {
     // It names the first byte that is wanted.
-    let next = (reached.offset + 1).to_string();
-    let request = match is_onward {
-        true => ["PSYNC", &reached.id, &next],
+    let next = (position.offset + 1).to_string();
+    let request = match can_resume {
+        true => ["PSYNC", &position.id, &next],
         false => ["PSYNC", "?", "-1"],
     };
     let mut bytes = Vec::new();
@@ -134,19 +138,19 @@ fn ask(remote: &mut RespClient, reached: &Reached, is_onward: bool) -> Result<Be
         return match words[..] {
             // A sign of life.
             [""] => continue,
-            ["+FULLRESYNC", id, offset] => Ok(Begin::Anew(Reached {
-                phase: Phase::Following,
+            ["+FULLRESYNC", id, offset] => Ok(Resync::Full(SourcePosition {
+                phase: Phase::Streaming,
                 id: id.to_string(),
                 offset: offset
                     .parse()
                     .map_err(|_| format!("invalid offset in the PSYNC reply: {text}"))?,
                 db: 0,
             })),
-            ["+CONTINUE"] if is_onward => Ok(Begin::Onward(reached.clone())),
+            ["+CONTINUE"] if can_resume => Ok(Resync::Partial(position.clone())),
             // It has another history since, which goes on from the same place.
-            ["+CONTINUE", id] if is_onward => Ok(Begin::Onward(Reached {
+            ["+CONTINUE", id] if can_resume => Ok(Resync::Partial(SourcePosition {
                 id: id.to_string(),
-                ..reached.clone()
+                ..position.clone()
             })),
             _ => Err(format!("source rejected PSYNC: {text}")),
         };

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::catalog::{Dropped, Reached, Source, version};
+use crate::catalog::{Dropped, Source, SourcePosition, version};
 use crate::clock;
-use crate::command::is_of_no_database;
+use crate::command::is_db_independent;
 use crate::limits::{
     DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
 };
@@ -16,17 +16,19 @@ use crate::resp_client::RespClient;
 
 use super::batch::Batch;
 use super::reader::{CommandReader, Skipped};
-use super::translate::{absolute, command_at, database, find, missing_database, shown_name};
-use super::{Cluster, Trouble};
+use super::translate::{
+    command_at, database, display_name, find, missing_database, with_absolute_expiry,
+};
+use super::{Cluster, LinkError};
 
 /// How often the source is told how far the cluster is, as Redis' replicas do.
-const ACKNOWLEDGED_EVERY: Duration = Duration::from_secs(1);
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a wait for more may take before that is done.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// For how long the source may be silent.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Distinct reasons for dropped writes that one connection logs.
 const LOGGED_REASONS_MAX: usize = 1000;
@@ -36,21 +38,21 @@ pub struct Stream<'c, C> {
     cluster: &'c C,
     source: &'c Source,
     /// How far the cluster is, and how far with the batch.
-    reached: Reached,
-    next: Reached,
-    /// The writes that were dropped up to `reached`. `None`: unknown.
+    position: SourcePosition,
+    next: SourcePosition,
+    /// The writes that were dropped up to `position`. `None`: unknown.
     dropped: Option<Dropped>,
     batch: Batch,
     committed: Instant,
     in_transaction: bool,
     /// The source wants to know how far the cluster is.
-    is_asked: bool,
+    ack_requested: bool,
     logged_reasons: HashSet<String>,
 }
 
 /// A reconnect is likely to help.
-fn disconnected(error: io::Error) -> Trouble {
-    Trouble {
+fn disconnected(error: io::Error) -> LinkError {
+    LinkError {
         text: error.to_string(),
         is_transient: true,
     }
@@ -60,19 +62,19 @@ impl<'c, C: Cluster> Stream<'c, C> {
     pub fn new(
         cluster: &'c C,
         source: &'c Source,
-        reached: Reached,
+        position: SourcePosition,
         dropped: Option<Dropped>,
     ) -> Self {
         Stream {
             cluster,
             source,
-            next: reached.clone(),
-            reached,
+            next: position.clone(),
+            position,
             dropped,
             batch: Batch::default(),
             committed: Instant::now(),
             in_transaction: false,
-            is_asked: false,
+            ack_requested: false,
             logged_reasons: HashSet::new(),
         }
     }
@@ -81,62 +83,69 @@ impl<'c, C: Cluster> Stream<'c, C> {
     ///
     /// # Errors
     /// Why that ends before.
-    pub fn follow(mut self, remote: &mut RespClient) -> Result<(), Trouble> {
-        let first_offset = self.reached.offset;
-        self.run(remote).map_err(|mut trouble| {
+    pub fn replicate(mut self, remote: &mut RespClient) -> Result<(), LinkError> {
+        let first_offset = self.position.offset;
+        self.run(remote).map_err(|mut error| {
             // Without progress, the same bytes would fail in the same way.
-            trouble.is_transient |= self.reached.offset > first_offset;
-            trouble
+            error.is_transient |= self.position.offset > first_offset;
+            error
         })
     }
 
-    fn run(&mut self, remote: &mut RespClient) -> Result<(), Trouble> {
-        remote.set_timeout(Some(LOOK_EVERY)).map_err(disconnected)?;
-        let (mut told, mut heard) = (Instant::now(), Instant::now());
+    fn run(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
+        remote
+            .set_timeout(Some(POLL_INTERVAL))
+            .map_err(disconnected)?;
+        let (mut last_ack, mut last_received) = (Instant::now(), Instant::now());
         let mut reader = CommandReader::default();
         self.acknowledge(remote)?;
         loop {
-            self.take(&mut reader, remote)?;
-            if !self.in_transaction && self.next != self.reached {
+            self.read_commands(&mut reader, remote)?;
+            if !self.in_transaction && self.next != self.position {
                 self.commit()?;
             }
-            if self.is_asked || told.elapsed() >= ACKNOWLEDGED_EVERY {
-                told = Instant::now();
+            if self.ack_requested || last_ack.elapsed() >= ACK_INTERVAL {
+                last_ack = Instant::now();
                 self.acknowledge(remote)?;
             }
             let needs_full_sync =
                 self.dropped.is_none() && self.cluster.version() >= version::SECOND;
-            if needs_full_sync || !self.cluster.still_follows(self.source) {
+            if needs_full_sync || !self.cluster.should_replicate(self.source) {
                 return Ok(());
             }
             match remote.fill() {
                 Ok(()) => {
-                    heard = Instant::now();
+                    last_received = Instant::now();
                     let now_ms = clock::now_ms();
-                    self.cluster.report(&mut |report| report.heard_ms = now_ms);
+                    self.cluster
+                        .report(&mut |report| report.last_io_ms = now_ms);
                 }
                 Err(error)
-                    if error.kind() == io::ErrorKind::TimedOut && heard.elapsed() <= SILENT_MAX => {
-                }
+                    if error.kind() == io::ErrorKind::TimedOut
+                        && last_received.elapsed() <= IDLE_TIMEOUT => {}
                 Err(error) => return Err(disconnected(error)),
             }
         }
     }
 
     /// Takes the commands that have come whole, as many as make a batch.
-    fn take(&mut self, reader: &mut CommandReader, remote: &mut RespClient) -> Result<(), String> {
+    fn read_commands(
+        &mut self,
+        reader: &mut CommandReader,
+        remote: &mut RespClient,
+    ) -> Result<(), String> {
         loop {
             let used = reader.feed(remote.pending());
-            remote.take(used.map_err(|why| format!("protocol error in the stream: {why}"))?);
+            remote.consume(used.map_err(|error| format!("protocol error in the stream: {error}"))?);
             if !reader.is_complete() {
                 break;
             }
             let words = reader.arguments();
             match reader.skipped() {
-                None => self.take_command(&words)?,
+                None => self.handle_command(&words)?,
                 Some(Skipped::Inline) => self.drop_write("inline command".into()),
                 Some(Skipped::TooLarge) => {
-                    self.drop_write(format!("'{}' is too large", shown_name(&words)));
+                    self.drop_write(format!("'{}' is too large", display_name(&words)));
                 }
             }
             self.next.offset += reader.wire_bytes();
@@ -151,7 +160,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
         Ok(())
     }
 
-    fn take_command(&mut self, words: &[&[u8]]) -> Result<(), String> {
+    fn handle_command(&mut self, words: &[&[u8]]) -> Result<(), String> {
         let Some(name) = words.first() else {
             return Ok(());
         };
@@ -163,7 +172,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
         let has_database = usize::from(self.next.db) < DATABASES;
         match &name.to_ascii_lowercase()[..] {
             b"ping" => {}
-            b"replconf" => self.is_asked = true,
+            b"replconf" => self.ack_requested = true,
             b"multi" => self.in_transaction = true,
             b"exec" => self.in_transaction = false,
             b"select" => {
@@ -175,7 +184,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
             _ if has_database => self.log(words, self.next.db)?,
             b"flushdb" => {}
             // `FLUSHALL`, `FUNCTION LOAD`, `PUBLISH` and the like do the same in every database.
-            _ if find(words).is_some_and(|spec| spec.publishes() || is_of_no_database(spec)) => {
+            _ if find(words).is_some_and(|spec| spec.publishes() || is_db_independent(spec)) => {
                 self.log(words, 0)?;
             }
             _ => self.drop_write(missing_database(self.next.db)),
@@ -184,7 +193,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
     }
 
     fn log(&mut self, words: &[&[u8]], db: u8) -> Result<(), String> {
-        let translated = absolute(words, clock::now_ms());
+        let translated = with_absolute_expiry(words, clock::now_ms());
         let translated: Option<Vec<&[u8]>> = translated
             .as_ref()
             .map(|words| words.iter().map(Vec::as_slice).collect());
@@ -222,25 +231,25 @@ impl<'c, C: Cluster> Stream<'c, C> {
         let batch = std::mem::take(&mut self.batch);
         let is_empty = batch.is_empty();
         // Signs of life alone need no place in the log of their own, but for who waits for an offset.
-        if is_empty && self.committed.elapsed() < ACKNOWLEDGED_EVERY {
+        if is_empty && self.committed.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
-        let (from, to) = (&self.reached, &self.next);
+        let (from, to) = (&self.position, &self.next);
         self.dropped = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
         self.committed = Instant::now();
-        self.reached = self.next.clone();
+        self.position = self.next.clone();
         Ok(())
     }
 
     /// Tells the source up to where a quorum has all. Repeating an old offset keeps the link alive.
-    fn acknowledge(&mut self, remote: &mut RespClient) -> Result<(), Trouble> {
-        self.is_asked = false;
+    fn acknowledge(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
+        self.ack_requested = false;
         let offset = match self.dropped.as_ref().map(Dropped::complete_offset) {
             None => 0,
             Some(Some(offset)) => offset,
             // What came since and holds nothing to write is here as well.
             Some(None) if self.batch.is_empty() && !self.in_transaction => self.next.offset,
-            Some(None) => self.reached.offset,
+            Some(None) => self.position.offset,
         };
         let mut request = Vec::new();
         encode_command(&["REPLCONF", "ACK", &offset.to_string()], &mut request);

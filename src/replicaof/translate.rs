@@ -40,7 +40,7 @@ pub fn find(words: &[&[u8]]) -> Option<&'static Spec> {
 }
 
 /// The name of a command, for a message.
-pub fn shown_name(words: &[&[u8]]) -> String {
+pub fn display_name(words: &[&[u8]]) -> String {
     let name = words.first().copied().unwrap_or_default();
     let name = name[..name.len().min(NAME_BYTES_MAX)].to_ascii_lowercase();
     name.escape_ascii().to_string()
@@ -81,7 +81,7 @@ pub fn command_at(
             && !spec.name.starts_with("__")
     };
     let spec = find(words).filter(|spec| is_on_keys(spec) && spec.accepts(words.len()));
-    let spec = spec.ok_or_else(|| format!("unsupported command '{}'", shown_name(words)))?;
+    let spec = spec.ok_or_else(|| format!("unsupported command '{}'", display_name(words)))?;
     if spec.version > version::FIRST && spec.version > cluster_version() {
         return Err(format!(
             "the command '{}' needs cluster version {}: upgrade every node",
@@ -123,7 +123,7 @@ fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
 }
 
 /// The same command with times that are none from now on, as servers before Redis 7 still send them.
-pub fn absolute(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
+pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let is = |at: usize, name: &str| {
         let word = words.get(at);
         word.is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
@@ -167,13 +167,13 @@ pub fn absolute(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
 /// Those of `each`; or it is none that comes in parts.
 pub fn append(key: &[u8], value: &Value, each: &mut Each<'_>) -> Result<(), String> {
     match value.view() {
-        ValueRef::List(list) => all(b"RPUSH", key, list.iter().map(|one| [one]), each),
+        ValueRef::List(list) => emit_chunked(b"RPUSH", key, list.iter().map(|one| [one]), each),
         ValueRef::Set(set) => {
             let members: Vec<_> = set.iter().map(|one| one.to_bytes()).collect();
-            all(b"SADD", key, members.iter().map(|one| [&**one]), each)
+            emit_chunked(b"SADD", key, members.iter().map(|one| [&**one]), each)
         }
         ValueRef::Hash(hash) => {
-            all(
+            emit_chunked(
                 b"HSET",
                 key,
                 hash.iter().map(|(field, value)| [field, value]),
@@ -190,7 +190,7 @@ pub fn append(key: &[u8], value: &Value, each: &mut Each<'_>) -> Result<(), Stri
         ValueRef::SortedSet(set) => {
             let scores: Vec<_> = set.iter().map(|(_, score)| score.to_string()).collect();
             let pairs = set.iter().zip(&scores);
-            all(
+            emit_chunked(
                 b"ZADD",
                 key,
                 pairs.map(|((member, _), score)| [score.as_bytes(), member]),
@@ -204,7 +204,7 @@ pub fn append(key: &[u8], value: &Value, each: &mut Each<'_>) -> Result<(), Stri
     }
 }
 
-fn all<'e, const N: usize>(
+fn emit_chunked<'e, const N: usize>(
     name: &[u8],
     key: &[u8],
     elements: impl Iterator<Item = [&'e [u8]; N]>,
@@ -232,7 +232,7 @@ mod tests {
 
     fn translated(line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let words = absolute(&words, 1_000_000).unwrap_or_default();
+        let words = with_absolute_expiry(&words, 1_000_000).unwrap_or_default();
         let words = words
             .iter()
             .map(|word| String::from_utf8_lossy(word).into_owned());
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn times_become_absolute() {
+    fn relative_expiries_become_absolute() {
         for (line, expected) in [
             ("EXPIRE k 5", "PEXPIREAT k 1005000"),
             ("pexpire k -2000000", "PEXPIREAT k 1"),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_found_by_their_first_names() {
+    fn commands_resolve_by_original_name_and_admin_ones_are_rejected() {
         let name = |line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             find(&words).map(|spec| spec.name)

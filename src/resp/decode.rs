@@ -32,7 +32,7 @@ pub struct Decoder {
     /// Where to go on in the current request.
     at: usize,
     /// Whether the array's header was read.
-    begun: bool,
+    in_array: bool,
     /// Length of the argument being read, when its header was.
     bulk: Option<usize>,
 }
@@ -50,20 +50,20 @@ impl Decoder {
     }
 
     /// Whether a request has begun and is not complete.
-    pub fn is_midway(&self) -> bool {
-        self.begun || self.at > 0
+    pub fn has_partial_request(&self) -> bool {
+        self.in_array || self.at > 0
     }
 
     /// Bytes that the current argument still needs behind `have`, when they are known: what a
     /// caller may reserve as they arrive.
-    pub fn wanted(&self, have: usize) -> usize {
+    pub fn missing_bytes(&self, have: usize) -> usize {
         self.bulk
             .map_or(0, |length| (self.at + length + 2).saturating_sub(have))
     }
 
     /// How many arguments the request has that is not complete, and how many bytes the one that is being read,
     /// as far as that was said.
-    pub fn announced(&self) -> (usize, usize) {
+    pub fn declared_sizes(&self) -> (usize, usize) {
         (self.spans.len() + self.missing, self.bulk.unwrap_or(0))
     }
 
@@ -75,7 +75,7 @@ impl Decoder {
     /// another stream.
     #[inline]
     pub fn decode(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
-        let decoded = self.decode_on(input);
+        let decoded = self.resume(input);
         if decoded.is_err() {
             *self = Decoder::default();
         }
@@ -83,8 +83,8 @@ impl Decoder {
     }
 
     #[inline]
-    fn decode_on(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
-        if !self.begun {
+    fn resume(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
+        if !self.in_array {
             match input.first() {
                 None => return Ok(Decoded::Incomplete),
                 Some(b'*') => {
@@ -119,7 +119,7 @@ impl Decoder {
         }
         let used = self.at;
         self.at = 0;
-        self.begun = false;
+        self.in_array = false;
         Ok(Decoded::Request(used))
     }
 
@@ -133,7 +133,7 @@ impl Decoder {
         Span::recycle(&mut self.spans);
         self.missing = count.max(0) as usize;
         self.at = next;
-        self.begun = true;
+        self.in_array = true;
         Ok(true)
     }
 

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn both_protocols() {
+    fn replies_encode_in_resp2_and_resp3() {
         use Protocol::*;
         let pairs = vec![
             Reply::bulk(b"a"),

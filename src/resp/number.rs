@@ -34,13 +34,13 @@ pub fn parse_int(text: &[u8]) -> Option<i64> {
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let value: f64 = text.parse().ok()?;
-    let is_lost = if value.is_infinite() {
+    let is_out_of_range = if value.is_infinite() {
         !text.contains(['i', 'I'])
     } else {
         let mantissa = text.split(['e', 'E']).next().unwrap_or(text);
         value == 0.0 && mantissa.contains(|digit| matches!(digit, '1'..='9'))
     };
-    (!value.is_nan() && !is_lost).then_some(value)
+    (!value.is_nan() && !is_out_of_range).then_some(value)
 }
 
 /// A double as Redis 7.2 prints it, in the shortest form that reads back: `3`, `1.5`, `1e+30`,
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_read_back() {
+    fn doubles_format_and_parse_as_in_redis() {
         for (value, text) in [
             (3.0, "3"),
             (1.5, "1.5"),

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_reads_back() {
+    fn encoded_replies_round_trip() {
         use Reply::*;
         let bulk = |text: &str| resp::Reply::bulk_owned(text);
         let value = |text: &str| Bytes(text.into());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_has_an_end() {
+    fn excessive_nesting_is_rejected() {
         let deep = [&b"*1\r\n".repeat(100_000)[..], b":1\r\n"].concat();
         assert_eq!(reply_bytes(&deep), Some(deep.len()));
         assert_eq!(parse(&deep), None);

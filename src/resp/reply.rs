@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::glob::Refused;
+use crate::glob::PatternError;
 
 /// One reply. It may borrow from the keyspace (`'a`), so that a value goes from the table to the
 /// connection's buffer in one copy.
@@ -152,9 +152,9 @@ impl<'a> Reply<'a> {
     }
 }
 
-impl From<Refused> for Error {
-    fn from(refused: Refused) -> Self {
-        Error::fixed(refused.0)
+impl From<PatternError> for Error {
+    fn from(error: PatternError) -> Self {
+        Error::fixed(error.0)
     }
 }
 

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use super::{RespClient, Stream};
 
 /// How long a connection may take to come about.
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server, with who asks.
 #[derive(Clone, Default)]
@@ -77,10 +77,10 @@ impl Endpoint {
     /// What is in the way, with the place.
     pub fn connect(&self, timeout: Duration) -> Result<RespClient, String> {
         let failed = |error: io::Error| format!("{self}: {error}");
-        let mut remote = self.open(timeout).map_err(failed)?;
-        let login = self.authenticate(&mut remote).map_err(failed)?;
+        let mut client = self.open(timeout).map_err(failed)?;
+        let login = self.authenticate(&mut client).map_err(failed)?;
         login.map_err(|text| format!("{self}: authentication failed: {text}"))?;
-        Ok(remote)
+        Ok(client)
     }
 
     /// Connects without authenticating.
@@ -88,20 +88,20 @@ impl Endpoint {
     /// # Errors
     /// The connection's.
     pub fn open(&self, timeout: Duration) -> io::Result<RespClient> {
-        let remote = RespClient::new(self.stream()?);
-        remote.set_timeout(Some(timeout))?;
-        Ok(remote)
+        let client = RespClient::new(self.stream()?);
+        client.set_timeout(Some(timeout))?;
+        Ok(client)
     }
 
     /// Sends `AUTH`, if there is a password. The inner error is the server's refusal.
     ///
     /// # Errors
     /// The connection's.
-    pub fn authenticate(&self, remote: &mut RespClient) -> io::Result<Result<(), String>> {
+    pub fn authenticate(&self, client: &mut RespClient) -> io::Result<Result<(), String>> {
         let reply = match (&self.user, &self.password) {
             (_, None) => return Ok(Ok(())),
-            (Some(user), Some(password)) => remote.call(&["AUTH", user, password])?,
-            (None, Some(password)) => remote.call(&["AUTH", password])?,
+            (Some(user), Some(password)) => client.call(&["AUTH", user, password])?,
+            (None, Some(password)) => client.call(&["AUTH", password])?,
         };
         Ok(reply.ok().map(drop).map_err(|mut text| {
             // A server without `AUTH` quotes the arguments of the unknown command.
@@ -112,27 +112,27 @@ impl Endpoint {
 
     fn stream(&self) -> io::Result<Stream> {
         if self.host.starts_with('/') {
-            return UnixStream::connect(&self.host).map(Stream::Local);
+            return UnixStream::connect(&self.host).map(Stream::Unix);
         }
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "cannot resolve the host name");
         for address in (&self.host[..], self.port).to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, CONNECT_WITHIN) {
+            match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
                 Err(error) => failure = error,
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    return self.secured(stream);
+                    return self.wrap_tls(stream);
                 }
             }
         }
         Err(failure)
     }
 
-    fn secured(&self, stream: TcpStream) -> io::Result<Stream> {
+    fn wrap_tls(&self, stream: TcpStream) -> io::Result<Stream> {
         let Some(tls) = &self.tls else {
             return Ok(Stream::Plain(stream));
         };
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
         let session = ClientConnection::new(tls.clone(), name).map_err(io::Error::other)?;
-        Ok(Stream::Secured(Box::new(StreamOwned::new(session, stream))))
+        Ok(Stream::Tls(Box::new(StreamOwned::new(session, stream))))
     }
 }

@@ -37,8 +37,8 @@ const REPLY_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
 
 enum Stream {
     Plain(TcpStream),
-    Local(UnixStream),
-    Secured(Box<StreamOwned<ClientConnection, TcpStream>>),
+    Unix(UnixStream),
+    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
 /// A connection to it.
@@ -46,7 +46,7 @@ pub struct RespClient {
     stream: Stream,
     /// What came and was not taken.
     input: Vec<u8>,
-    taken: usize,
+    consumed: usize,
 }
 
 impl RespClient {
@@ -54,7 +54,7 @@ impl RespClient {
         RespClient {
             stream,
             input: Vec::new(),
-            taken: 0,
+            consumed: 0,
         }
     }
 
@@ -65,8 +65,8 @@ impl RespClient {
     pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match &self.stream {
             Stream::Plain(stream) => set_timeout(stream, timeout),
-            Stream::Secured(stream) => set_timeout(&stream.sock, timeout),
-            Stream::Local(stream) => {
+            Stream::Tls(stream) => set_timeout(&stream.sock, timeout),
+            Stream::Unix(stream) => {
                 stream.set_read_timeout(timeout)?;
                 stream.set_write_timeout(timeout)
             }
@@ -80,8 +80,8 @@ impl RespClient {
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.stream {
             Stream::Plain(stream) => stream.write_all(bytes),
-            Stream::Local(stream) => stream.write_all(bytes),
-            Stream::Secured(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
+            Stream::Unix(stream) => stream.write_all(bytes),
+            Stream::Tls(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
         }
     }
 
@@ -102,10 +102,10 @@ impl RespClient {
     /// The connection's, its end included.
     pub fn reply(&mut self) -> io::Result<Reply> {
         let length = self.await_reply()?;
-        let bytes = &self.input[self.taken..self.taken + length];
-        let answer = parse(bytes).ok_or(io::ErrorKind::InvalidData)?;
-        self.taken += length;
-        Ok(answer)
+        let bytes = &self.input[self.consumed..self.consumed + length];
+        let reply = parse(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        self.consumed += length;
+        Ok(reply)
     }
 
     /// Takes the next answer, of which only an error is of interest.
@@ -114,19 +114,19 @@ impl RespClient {
     /// As [`RespClient::reply`].
     pub fn skip_reply(&mut self) -> io::Result<Option<String>> {
         let length = self.await_reply()?;
-        let bytes = &self.input[self.taken..self.taken + length];
+        let bytes = &self.input[self.consumed..self.consumed + length];
         let error = match bytes {
             [b'-', text @ .., _, _] => Some(String::from_utf8_lossy(text).into_owned()),
             _ => None,
         };
-        self.taken += length;
+        self.consumed += length;
         Ok(error)
     }
 
     #[inline]
     fn await_reply(&mut self) -> io::Result<usize> {
         loop {
-            if let Some(length) = reply_bytes(&self.input[self.taken..]) {
+            if let Some(length) = reply_bytes(&self.input[self.consumed..]) {
                 return Ok(length);
             }
             self.fill_to(REPLY_BYTES_MAX)?;
@@ -139,10 +139,10 @@ impl RespClient {
     /// As [`RespClient::reply`].
     pub fn line(&mut self) -> io::Result<Vec<u8>> {
         loop {
-            let rest = &self.input[self.taken..];
+            let rest = &self.input[self.consumed..];
             if let Some(end) = memchr::memchr(b'\n', rest) {
                 let line = rest[..end].trim_ascii_end().to_vec();
-                self.taken += end + 1;
+                self.consumed += end + 1;
                 return Ok(line);
             }
             self.fill_to(LINE_BYTES_MAX)?;
@@ -161,18 +161,18 @@ impl RespClient {
 
     /// What came and was not taken.
     pub fn pending(&self) -> &[u8] {
-        &self.input[self.taken..]
+        &self.input[self.consumed..]
     }
 
     /// So many of these bytes are done with.
-    pub fn take(&mut self, count: usize) {
-        self.taken += count;
+    pub fn consume(&mut self, count: usize) {
+        self.consumed += count;
     }
 
     /// Bytes that were read and are to be read again.
     pub fn put_back(&mut self, bytes: &[u8]) {
-        self.input.drain(..self.taken);
-        self.taken = 0;
+        self.input.drain(..self.consumed);
+        self.consumed = 0;
         self.input.splice(0..0, bytes.iter().copied());
     }
 
@@ -181,9 +181,9 @@ impl RespClient {
     /// # Errors
     /// As [`RespClient::reply`].
     pub fn fill(&mut self) -> io::Result<()> {
-        if self.taken > 0 {
-            self.input.drain(..self.taken);
-            self.taken = 0;
+        if self.consumed > 0 {
+            self.input.drain(..self.consumed);
+            self.consumed = 0;
         }
         let before = self.input.len();
         // As much as came: a long answer is not looked at anew for each of its packets.
@@ -210,8 +210,8 @@ impl Read for Stream {
         loop {
             let read = match self {
                 Stream::Plain(stream) => stream.read(buffer),
-                Stream::Local(stream) => stream.read(buffer),
-                Stream::Secured(stream) => stream.read(buffer),
+                Stream::Unix(stream) => stream.read(buffer),
+                Stream::Tls(stream) => stream.read(buffer),
             };
             match read {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -227,13 +227,13 @@ impl Read for Stream {
 
 impl Read for RespClient {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let pending = &self.input[self.taken..];
+        let pending = &self.input[self.consumed..];
         if pending.is_empty() {
             return self.stream.read(buffer);
         }
         let count = pending.len().min(buffer.len());
         buffer[..count].copy_from_slice(&pending[..count]);
-        self.taken += count;
+        self.consumed += count;
         Ok(count)
     }
 }
@@ -242,15 +242,15 @@ impl Read for RespClient {
 ///
 /// # Errors
 /// Why it does not send that, in one line.
-pub fn synchronize(remote: &mut RespClient) -> Result<Trailer, String> {
+pub fn synchronize(client: &mut RespClient) -> Result<Trailer, String> {
     let failed = |error: io::Error| error.to_string();
     // Where a server does not know one of them, it does without.
-    remote.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
-    remote
+    client.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
+    client
         .call(&["REPLCONF", "rdb-only", "1"])
         .map_err(failed)?;
-    remote.send(b"SYNC\r\n").map_err(failed)?;
-    await_file(remote)
+    client.send(b"SYNC\r\n").map_err(failed)?;
+    await_file(client)
 }
 
 /// What follows a file that a server sends.
@@ -259,20 +259,20 @@ pub enum Trailer {
     /// The stream, at once: the file's length was known.
     Stream,
     /// These bytes, which say that the file was whole.
-    Mark(Vec<u8>),
+    EofMarker(Vec<u8>),
 }
 
 /// Waits for the head of a file: `$` with its length, or with what stands behind it.
 ///
 /// # Errors
 /// The server's, or the connection's.
-pub fn await_file(remote: &mut RespClient) -> Result<Trailer, String> {
+pub fn await_file(client: &mut RespClient) -> Result<Trailer, String> {
     loop {
-        let line = remote.line().map_err(|error| error.to_string())?;
+        let line = client.line().map_err(|error| error.to_string())?;
         return match &line[..] {
             // Signs of life, while it writes the file.
             [] => continue,
-            [b'$', b'E', b'O', b'F', b':', mark @ ..] => Ok(Trailer::Mark(mark.to_vec())),
+            [b'$', b'E', b'O', b'F', b':', marker @ ..] => Ok(Trailer::EofMarker(marker.to_vec())),
             [b'$', ..] => Ok(Trailer::Stream),
             [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
             other => Err(format!("unexpected reply: {}", other.escape_ascii())),

@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn urls_are_parsed() {
-        let shown = |text| {
+        let describe = |text| {
             let Url {
                 endpoint,
                 wants_tls,
@@ -72,14 +72,17 @@ mod tests {
                 endpoint.host, endpoint.port
             )
         };
-        assert_eq!(shown("redis://h"), "h 6379 (None, None) false None");
-        assert_eq!(shown("redis://[::1]/"), "::1 6379 (None, None) false None");
+        assert_eq!(describe("redis://h"), "h 6379 (None, None) false None");
         assert_eq!(
-            shown("rediss://me:p%40ss:/@x@[::1]:7/3"),
+            describe("redis://[::1]/"),
+            "::1 6379 (None, None) false None"
+        );
+        assert_eq!(
+            describe("rediss://me:p%40ss:/@x@[::1]:7/3"),
             r#"::1 7 (Some("me"), Some("p@ss:/@x")) true Some(3)"#
         );
         assert_eq!(
-            shown("redis://pw@h:1"),
+            describe("redis://pw@h:1"),
             r#"h 1 (None, Some("pw")) false None"#
         );
         assert!(Url::parse("h:1").unwrap().is_none());

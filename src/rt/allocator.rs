@@ -9,29 +9,29 @@ use super::discard::discard;
 use super::memory::good_size;
 
 /// A thread tells the others of so many bytes at a time.
-const TOLD_BYTES: isize = 32 * 1024;
+const FLUSH_BYTES: isize = 32 * 1024;
 
 /// Bytes of all threads, but for what each has not told yet.
-static HANDED_OUT: AtomicIsize = AtomicIsize::new(0);
+static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
 
 thread_local! {
-    static UNTOLD: Cell<isize> = const { Cell::new(0) };
+    static UNFLUSHED: Cell<isize> = const { Cell::new(0) };
 }
 
 /// Bytes that [`Counted`] has handed out and not got back, within 32 KiB a thread; `None` where the
 /// process has another allocator. O(1).
 #[inline]
-pub fn handed_out() -> Option<u64> {
-    let bytes = HANDED_OUT.load(Relaxed);
+pub fn allocated_bytes() -> Option<u64> {
+    let bytes = ALLOCATED.load(Relaxed);
     (bytes > 0).then_some(bytes as u64)
 }
 
-/// Runs `allocate`, whose memory is never freed, and leaves that out of [`handed_out`]. Before other threads start.
+/// Runs `allocate`, whose memory is never freed, and leaves that out of [`allocated_bytes`]. Before other threads start.
 pub fn uncounted(allocate: impl FnOnce()) {
-    let before = (HANDED_OUT.load(Relaxed), UNTOLD.get());
+    let before = (ALLOCATED.load(Relaxed), UNFLUSHED.get());
     allocate();
-    HANDED_OUT.store(before.0, Relaxed);
-    UNTOLD.set(before.1);
+    ALLOCATED.store(before.0, Relaxed);
+    UNFLUSHED.set(before.1);
 }
 
 /// An allocator and a count of its bytes, as [`good_size`] has them. To be a program's global one:
@@ -45,13 +45,13 @@ pub struct Counted<A>(pub A);
 #[inline]
 fn count(bytes: isize) {
     // A thread that is ending has no such cell any more.
-    let _ = UNTOLD.try_with(|untold| {
-        let sum = untold.get() + bytes;
-        if sum.unsigned_abs() < TOLD_BYTES as usize {
-            return untold.set(sum);
+    let _ = UNFLUSHED.try_with(|unflushed| {
+        let sum = unflushed.get() + bytes;
+        if sum.unsigned_abs() < FLUSH_BYTES as usize {
+            return unflushed.set(sum);
         }
-        untold.set(0);
-        HANDED_OUT.fetch_add(sum, Relaxed);
+        unflushed.set(0);
+        ALLOCATED.fetch_add(sum, Relaxed);
     });
 }
 
@@ -89,7 +89,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counted<A> {
 }
 
 /// What the server's process does about its memory. A program that embeds the library decides for itself.
-pub struct Upkeep {
+pub struct AllocatorHooks {
     /// Has the allocator collect what the calling thread does not use; and, where `true`, give all that nobody
     /// uses back to the system, which takes long where that is much.
     pub collect: fn(bool),
@@ -97,57 +97,57 @@ pub struct Upkeep {
     pub is_sparse: fn(*const u8) -> bool,
 }
 
-static UPKEEP: OnceLock<Upkeep> = OnceLock::new();
+static HOOKS: OnceLock<AllocatorHooks> = OnceLock::new();
 
 /// Above so many bytes in use, huge pages are worth what they waste.
-const HUGE_PAGES_FROM: u64 = 256 << 20;
+const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
 /// Less than this is not worth a collection.
 const COLLECTED_BYTES_MIN: u64 = 1 << 20;
 
 thread_local! {
     /// The most that was in use since this thread's last collection.
-    static HIGH: Cell<u64> = const { Cell::new(0) };
+    static HIGH_WATER: Cell<u64> = const { Cell::new(0) };
 }
 
-impl Upkeep {
+impl AllocatorHooks {
     /// To be called once, at the start of the process. Small datasets would mostly waste huge pages: they are
     /// off until there is much.
-    pub fn begin(self) {
-        if UPKEEP.set(self).is_ok() {
+    pub fn install(self) {
+        if HOOKS.set(self).is_ok() {
             forbid_huge_pages(true);
         }
     }
 }
 
-/// Whether [`Upkeep::begin`] was called, as the server does.
-pub(super) fn has_upkeep() -> bool {
-    UPKEEP.get().is_some()
+/// Whether [`AllocatorHooks::install`] was called, as the server does.
+pub(super) fn has_hooks() -> bool {
+    HOOKS.get().is_some()
 }
 
 /// Gives memory back where a quarter of it went free, and lets the kernel use huge pages where there is much.
 /// For every core, about ten times a second. O(1), or O(pages of the thread) after much went free; the system
 /// gets its part from another thread.
-pub fn keep_up() {
-    let Some(upkeep) = UPKEEP.get() else { return };
-    let (now, high) = (handed_out().unwrap_or(0), HIGH.get());
+pub fn maintain() {
+    let Some(hooks) = HOOKS.get() else { return };
+    let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER.get());
     let freed = high.saturating_sub(now);
     if freed > (high / 4).max(COLLECTED_BYTES_MIN) {
-        (upkeep.collect)(false);
-        discard(Purge(upkeep.collect));
-        HIGH.set(now);
+        (hooks.collect)(false);
+        discard(Purge(hooks.collect));
+        HIGH_WATER.set(now);
     } else {
-        HIGH.set(high.max(now));
+        HIGH_WATER.set(high.max(now));
     }
-    if now > HUGE_PAGES_FROM && high <= HUGE_PAGES_FROM {
+    if now > HUGE_PAGES_BYTES_MIN && high <= HUGE_PAGES_BYTES_MIN {
         forbid_huge_pages(false);
     }
 }
 
 /// Gives back to the system what the calling thread keeps and does not use. For a core that has become idle.
 pub fn release() {
-    if let Some(upkeep) = UPKEEP.get() {
-        (upkeep.collect)(true);
+    if let Some(hooks) = HOOKS.get() {
+        (hooks.collect)(true);
     }
 }
 
@@ -155,7 +155,7 @@ pub fn release() {
 /// sake. O(1), with a cache miss or two.
 #[inline]
 pub fn is_sparse(at: *const u8) -> bool {
-    UPKEEP.get().is_some_and(|upkeep| (upkeep.is_sparse)(at))
+    HOOKS.get().is_some_and(|hooks| (hooks.is_sparse)(at))
 }
 
 /// Gives memory back to the system where it is dropped.
@@ -187,20 +187,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_back_is_not_counted_any_more() {
+    fn freed_memory_is_no_longer_counted() {
         let allocator = Counted(System);
         let layout = Layout::from_size_align(1 << 30, 8).unwrap();
-        let before = handed_out().unwrap_or(0);
+        let before = allocated_bytes().unwrap_or(0);
         // SAFETY: each block is given back once, with its layout.
         unsafe {
             let block = allocator.alloc(layout);
             assert!(!block.is_null());
-            assert!(handed_out().unwrap() >= before + (1 << 30));
+            assert!(allocated_bytes().unwrap() >= before + (1 << 30));
             let block = allocator.realloc(block, layout, 1 << 29);
             let half = Layout::from_size_align(1 << 29, 8).unwrap();
-            assert!(handed_out().unwrap() < before + (1 << 30));
+            assert!(allocated_bytes().unwrap() < before + (1 << 30));
             allocator.dealloc(block, half);
         }
-        assert!(handed_out().unwrap_or(0) < before + (1 << 20));
+        assert!(allocated_bytes().unwrap_or(0) < before + (1 << 20));
     }
 }

@@ -90,9 +90,9 @@ impl Runtime {
             check_uring().map_err(unavailable)?;
         }
         // The ring first: glommio panics on some kernels that are too old for it.
-        let ring = with_memory(|| Ring::new(backend, Parker::new(doorbell.clone())));
+        let ring = retry_on_enomem(|| Ring::new(backend, Parker::new(doorbell.clone())));
         let ring = ring.map_err(unavailable)?;
-        let executor = with_memory(|| Executor::new(backend)).map_err(unavailable)?;
+        let executor = retry_on_enomem(|| Executor::new(backend)).map_err(unavailable)?;
         Ok(Runtime { executor, ring })
     }
 
@@ -125,27 +125,29 @@ pub fn choose<T>(
             .and_then(|_| start(Backend::Uring)),
     };
     let started = match (wanted, first) {
-        (None, Err(why)) => start(Backend::Epoll).inspect(|_| {
-            tracing::warn!("falling back to epoll: {why}");
+        (None, Err(reason)) => start(Backend::Epoll).inspect(|_| {
+            tracing::warn!("falling back to epoll: {reason}");
         }),
-        (Some(Backend::Uring), Err(why)) => return Err(format!("{why}; or set io-backend auto")),
+        (Some(Backend::Uring), Err(reason)) => {
+            return Err(format!("{reason}; or set io-backend auto"));
+        }
         (_, started) => started,
     };
-    started.map_err(|why| why.to_string())
+    started.map_err(|reason| reason.to_string())
 }
 
 /// Retries for a while where there is no memory to lock.
-fn with_memory<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let begun = Instant::now();
+fn retry_on_enomem<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let started = Instant::now();
     loop {
         match make() {
             Err(error)
                 if error.raw_os_error() == Some(libc::ENOMEM)
-                    && begun.elapsed() < MEMLOCK_TIMEOUT =>
+                    && started.elapsed() < MEMLOCK_TIMEOUT =>
             {
                 std::thread::sleep(Duration::from_millis(50));
             }
-            made => return made,
+            result => return result,
         }
     }
 }

@@ -6,7 +6,7 @@
 //! all it has waits for the disk anyway ([`allow`]), and for a disk that is quick.
 //!
 //! A write waits here until the main task has submitted what else the turn brought
-//! ([`Ring::stand_still`](super::Ring::stand_still)).
+//! ([`Ring::run_inline_writes`](super::Ring::run_inline_writes)).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -17,54 +17,54 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use super::file::{self, AlignedBuffer};
-use crate::clock::usual;
-use crate::limits::STANDING_US_MAX;
+use crate::clock::moving_average;
+use crate::limits::INLINE_SYNC_US_MAX;
 
-type Written = (io::Result<usize>, AlignedBuffer);
+type WriteResult = (io::Result<usize>, AlignedBuffer);
 
-struct Waiting {
+struct QueuedWrite {
     fd: RawFd,
     buffer: AlignedBuffer,
     offset: u64,
-    done: oneshot::Sender<Written>,
+    done: oneshot::Sender<WriteResult>,
 }
 
 thread_local! {
     static ALLOWED: Cell<bool> = const { Cell::new(false) };
     /// What durable writes of this core usually take.
-    static USUAL: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    static WAITING: RefCell<VecDeque<Waiting>> = const { RefCell::new(VecDeque::new()) };
+    static TYPICAL_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static WAITING: RefCell<VecDeque<QueuedWrite>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// The main task's word, until the next one: whether this core may stand still.
-pub fn allow(may: bool) {
-    ALLOWED.set(may);
+pub fn allow(is_allowed: bool) {
+    ALLOWED.set(is_allowed);
 }
 
 /// Whether a durable write is to be made by [`write()`].
 pub fn is_allowed() -> bool {
-    ALLOWED.get() && USUAL.get() <= Duration::from_micros(STANDING_US_MAX)
+    ALLOWED.get() && TYPICAL_LATENCY.get() <= Duration::from_micros(INLINE_SYNC_US_MAX)
 }
 
 /// Takes note of what a durable write took, however it was made.
-pub fn note(took: Duration) {
-    USUAL.set(usual(USUAL.get(), took));
+pub fn record_latency(latency: Duration) {
+    TYPICAL_LATENCY.set(moving_average(TYPICAL_LATENCY.get(), latency));
 }
 
 /// Writes `buffer` at `offset` of `fd`, opened with `O_DIRECT`, and makes it durable, while this core
 /// stands still; length and offset are multiples of [`BLOCK_BYTES`](file::BLOCK_BYTES). Gives the
 /// buffer back with the count of bytes written.
-pub async fn write(fd: RawFd, buffer: AlignedBuffer, offset: u64) -> Written {
+pub async fn write(fd: RawFd, buffer: AlignedBuffer, offset: u64) -> WriteResult {
     let (done, written) = oneshot::channel();
-    let waiting = Waiting {
+    let waiting = QueuedWrite {
         fd,
         buffer,
         offset,
         done,
     };
     WAITING.with_borrow_mut(|queue| queue.push_back(waiting));
-    let gone = |_| (Err(io::ErrorKind::Interrupted.into()), AlignedBuffer::new());
-    written.await.unwrap_or_else(gone)
+    let cancelled = |_| (Err(io::ErrorKind::Interrupted.into()), AlignedBuffer::new());
+    written.await.unwrap_or_else(cancelled)
 }
 
 /// Whether a write waits for the main task.
@@ -75,14 +75,14 @@ pub(super) fn has_waiting() -> bool {
 /// Makes the writes that wait.
 pub(super) fn run() {
     while let Some(next) = WAITING.with_borrow_mut(VecDeque::pop_front) {
-        let written = file::write_here(next.fd, &next.buffer, next.offset, libc::RWF_DSYNC);
+        let written = file::write_blocking(next.fd, &next.buffer, next.offset, libc::RWF_DSYNC);
         // Whoever asked may be gone.
         let _ = next.done.send((written, next.buffer));
     }
 }
 
 /// There are no more turns: makes what waits for one, and the core stands still no more.
-pub fn end() {
+pub fn shutdown() {
     allow(false);
     run();
 }
@@ -93,20 +93,20 @@ mod tests {
 
     /// One slow write does not take the quick way from the next ones for long; a slow disk does.
     #[test]
-    fn a_core_stands_still_for_a_quick_disk_alone() {
-        let quick = Duration::from_micros(100);
+    fn inline_sync_is_allowed_only_on_a_fast_disk() {
+        let fast = Duration::from_micros(100);
         assert!(!is_allowed());
         allow(true);
         assert!(is_allowed());
-        (0..20).for_each(|_| note(quick));
-        note(Duration::from_millis(4));
+        (0..20).for_each(|_| record_latency(fast));
+        record_latency(Duration::from_millis(4));
         assert!(!is_allowed());
-        (0..3).for_each(|_| note(quick));
+        (0..3).for_each(|_| record_latency(fast));
         assert!(is_allowed());
-        (0..20).for_each(|_| note(Duration::from_millis(1)));
+        (0..20).for_each(|_| record_latency(Duration::from_millis(1)));
         assert!(!is_allowed());
         allow(false);
-        (0..20).for_each(|_| note(quick));
+        (0..20).for_each(|_| record_latency(fast));
         assert!(!is_allowed());
     }
 }

@@ -7,12 +7,12 @@ use std::path::{Component, Path, PathBuf};
 
 /// The memory limit in bytes, if there is one.
 pub fn memory_bytes() -> Option<u64> {
-    Membership::own().memory_bytes()
+    Membership::current().memory_bytes()
 }
 
 /// The CPU quota in CPUs, if there is one.
 pub fn cpu_quota() -> Option<f64> {
-    Membership::own().cpu_quota()
+    Membership::current().cpu_quota()
 }
 
 /// The texts of `/proc/self/cgroup` and `/proc/self/mountinfo`.
@@ -22,7 +22,7 @@ struct Membership {
 }
 
 impl Membership {
-    fn own() -> Membership {
+    fn current() -> Membership {
         Membership {
             cgroups: read(Path::new("/proc/self/cgroup")),
             mounts: read(Path::new("/proc/self/mountinfo")),
@@ -54,17 +54,17 @@ impl Membership {
         let has = |list: &str| list.split(',').any(|name| name == controller);
         let mut groups = Vec::new();
         for mount in self.mounts.lines().filter_map(Mount::parse) {
-            let own = self.cgroups.lines().find_map(|line| {
+            let cgroup = self.cgroups.lines().find_map(|line| {
                 let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-                let is_it = match mount.kind {
+                let is_match = match mount.kind {
                     "cgroup2" => controllers.is_empty(),
                     "cgroup" => has(controllers) && has(mount.options),
                     _ => false,
                 };
-                is_it.then_some(Path::new(path))
+                is_match.then_some(Path::new(path))
             });
             // A container mounts only its own part of the hierarchy. `..` leaves the namespace.
-            let below = own.and_then(|own| own.strip_prefix(&mount.root).ok());
+            let below = cgroup.and_then(|cgroup| cgroup.strip_prefix(&mount.root).ok());
             let is_visible = |below: &&Path| !below.components().any(|c| c == Component::ParentDir);
             if let Some(below) = below.filter(is_visible) {
                 groups.extend(below.ancestors().map(|group| mount.point.join(group)));
@@ -141,8 +141,8 @@ mod tests {
             ("db.slice/a:b.service/cpu.max", "75000 50000"),
             ("other.slice/memory.max", "5"),
         ];
-        let own = "0::/db.slice/a:b.service\n";
-        assert_eq!(limits(own, UNIFIED, &files), (Some(1000), Some(1.5)));
+        let cgroup = "0::/db.slice/a:b.service\n";
+        assert_eq!(limits(cgroup, UNIFIED, &files), (Some(1000), Some(1.5)));
         assert_eq!(limits("0::/\n", UNIFIED, &files), (None, None));
     }
 
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn version_1_in_a_container_that_mounts_its_own_group() {
-        let own = "5:cpuset:/\n4:cpu,cpuacct:/pods/x\n3:memory:/pods/x/sub\n0::/\n";
+        let cgroup = "5:cpuset:/\n4:cpu,cpuacct:/pods/x\n3:memory:/pods/x/sub\n0::/\n";
         let mounts = "31 30 0:27 /pods/x @/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
                       32 30 0:28 /pods/x @/memory rw - cgroup cgroup rw,memory\n";
         let mut files = [
@@ -165,8 +165,8 @@ mod tests {
             ("memory/memory.limit_in_bytes", "9223372036854771712"),
             ("memory/sub/memory.limit_in_bytes", "3000"),
         ];
-        assert_eq!(limits(own, mounts, &files), (Some(3000), Some(2.5)));
+        assert_eq!(limits(cgroup, mounts, &files), (Some(3000), Some(2.5)));
         files[0].1 = "-1";
-        assert_eq!(limits(own, mounts, &files), (Some(3000), None));
+        assert_eq!(limits(cgroup, mounts, &files), (Some(3000), None));
     }
 }

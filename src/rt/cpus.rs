@@ -31,13 +31,13 @@ pub fn pin(cpu: usize) -> io::Result<()> {
 /// Frees the calling thread from the pinning that it inherited from a core.
 pub(super) fn unpin() {
     // SAFETY: the call fills a local of the size given.
-    let own = |mask: &mut Mask| unsafe {
+    let get_affinity = |mask: &mut Mask| unsafe {
         libc::sched_getaffinity(0, size_of::<Mask>(), mask.as_mut_ptr().cast())
     };
     let mut inherited: Mask = [0; _];
     // A seccomp filter may forbid the call, so it is made only where pinning has succeeded.
     if let Some(mask) = process_mask()
-        && own(&mut inherited) == 0
+        && get_affinity(&mut inherited) == 0
         && inherited != mask
     {
         let _ = set_mask(&mask);
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_is_pinned_and_its_child_can_leave() {
+    fn a_child_of_a_pinned_thread_can_unpin_itself() {
         let count = || {
             // SAFETY: zeros are an empty set, which the call fills.
             unsafe {

@@ -24,26 +24,26 @@ thread_local! {
 }
 
 /// What another thread holds.
-struct Call {
+struct RemoteWaker {
     number: u64,
     doorbell: Doorbell,
 }
 
-impl Wake for Call {
+impl Wake for RemoteWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.doorbell.call(self.number);
+        self.doorbell.wake_task(self.number);
     }
 }
 
 /// A task's place among those of its core that other threads wake. Belongs to the task.
 #[derive(Default)]
-pub struct Crossing(Option<(u64, Waker)>);
+pub struct WakeRegistration(Option<(u64, Waker)>);
 
-impl Crossing {
+impl WakeRegistration {
     /// What to give another thread that is to wake the task which is polled with `context`. Always
     /// the same one.
     pub fn waker(&mut self, context: &Context<'_>) -> Waker {
@@ -57,7 +57,10 @@ impl Crossing {
                 tasks.next_number
             });
             let doorbell = ring.doorbell().clone();
-            (number, Waker::from(Arc::new(Call { number, doorbell })))
+            (
+                number,
+                Waker::from(Arc::new(RemoteWaker { number, doorbell })),
+            )
         });
         let task = context.waker().clone();
         let before = TASKS.with_borrow_mut(|tasks| tasks.waiting.insert(*number, task));
@@ -66,7 +69,7 @@ impl Crossing {
     }
 }
 
-impl Drop for Crossing {
+impl Drop for WakeRegistration {
     fn drop(&mut self) {
         if let Some((number, _)) = self.0.take() {
             // A thread that ends has dropped them before.
@@ -77,8 +80,8 @@ impl Drop for Crossing {
 }
 
 /// Wakes the tasks that other threads called since the last time.
-pub(super) fn wake_called(doorbell: &Doorbell) {
-    for number in doorbell.take_calls() {
+pub(super) fn wake_queued(doorbell: &Doorbell) {
+    for number in doorbell.take_task_wakes() {
         let waker = TASKS.with_borrow(|tasks| tasks.waiting.get(&number).cloned());
         if let Some(waker) = waker {
             waker.wake();
@@ -89,9 +92,9 @@ pub(super) fn wake_called(doorbell: &Doorbell) {
 /// `future`, which another thread may wake.
 pub async fn cross_thread<F: Future>(future: F) -> F::Output {
     let mut future = std::pin::pin!(future);
-    let mut crossing = Crossing::default();
+    let mut registration = WakeRegistration::default();
     poll_fn(|context| {
-        let waker = crossing.waker(context);
+        let waker = registration.waker(context);
         future.as_mut().poll(&mut Context::from_waker(&waker))
     })
     .await
@@ -108,8 +111,8 @@ mod tests {
 
     #[test]
     fn a_thread_wakes_a_core_that_sleeps() {
-        let late = run_test(async {
-            let mut late = Duration::MAX;
+        let latency = run_test(async {
+            let mut latency = Duration::MAX;
             for _ in 0..20 {
                 let (sender, receiver) = oneshot::channel();
                 let (awake, ended) = oneshot::channel();
@@ -121,12 +124,12 @@ mod tests {
                     sender.send(Instant::now()).expect("somebody waits");
                 });
                 let sent = ended.await.expect("the task ends").expect("it was sent");
-                late = late.min(sent.elapsed());
+                latency = latency.min(sent.elapsed());
                 thread.join().expect("the thread ends");
             }
-            late
+            latency
         });
         // Not left to the longest sleep of a core.
-        assert!(late < Duration::from_millis(50), "{late:?}");
+        assert!(latency < Duration::from_millis(50), "{latency:?}");
     }
 }

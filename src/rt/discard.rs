@@ -22,7 +22,7 @@ static PENDING: AtomicUsize = AtomicUsize::new(0);
 static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
     let (sender, receiver) = bounded::<Box<dyn Send>>(WAITING_MAX);
     let free = move || {
-        stand_back();
+        lower_priority();
         for garbage in receiver {
             drop(garbage);
             PENDING.fetch_sub(1, Ordering::Release);
@@ -50,7 +50,7 @@ pub fn is_discarding() -> bool {
 }
 
 /// Has this thread leave the CPU of the core that started it, and let the cores go first.
-pub fn stand_back() {
+pub fn lower_priority() {
     // SAFETY: the set is a plain one of the size given; only this thread's scheduling changes. The
     // first thread of the process is not pinned.
     unsafe {
@@ -71,19 +71,19 @@ mod tests {
     use super::*;
 
     /// Tells where it is dropped.
-    struct Witness(crossbeam::channel::Sender<std::thread::ThreadId>);
+    struct DropProbe(crossbeam::channel::Sender<std::thread::ThreadId>);
 
-    impl Drop for Witness {
+    impl Drop for DropProbe {
         fn drop(&mut self) {
             let _ = self.0.send(std::thread::current().id());
         }
     }
 
     #[test]
-    fn garbage_is_dropped_elsewhere() {
+    fn discard_drops_on_another_thread() {
         let (sender, dropped) = unbounded();
-        discard(Witness(sender));
-        let place = dropped.recv_timeout(Duration::from_secs(30)).unwrap();
-        assert_ne!(place, std::thread::current().id());
+        discard(DropProbe(sender));
+        let thread_id = dropped.recv_timeout(Duration::from_secs(30)).unwrap();
+        assert_ne!(thread_id, std::thread::current().id());
     }
 }

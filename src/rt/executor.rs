@@ -114,7 +114,7 @@ pub fn spawn_uncancellable(future: impl Future<Output = ()> + 'static) {
 pub fn spawn_joinable<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     // Boxed, so that neither executor's task code is compiled again for each kind of future.
     let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
-    JoinHandle(match local::is_here() {
+    JoinHandle(match local::is_current() {
         true => Joined::Local(Some(local::spawn(counted(future)).fallible())),
         false => Joined::Glommio(glommio::spawn_local(counted(future)).detach()),
     })
@@ -152,7 +152,7 @@ impl<T> Drop for JoinHandle<T> {
 
 /// Yields if glommio asks for it. The epoll backend's executor never does.
 pub async fn yield_if_needed() {
-    if !local::is_here() {
+    if !local::is_current() {
         glommio::yield_if_needed().await;
     }
 }

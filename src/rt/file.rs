@@ -129,20 +129,25 @@ pub async fn write_direct(
         if durable {
             // SAFETY: the bytes are on the heap and belong to `buffer`, which the ring keeps until
             // the write is through; moving the handle does not move them.
-            return unsafe { ring.file(op, buffer) }.await;
+            return unsafe { ring.run_file_op(op, buffer) }.await;
         }
         // SAFETY: as above.
-        return unsafe { ring.awaited(op, buffer) }.await;
+        return unsafe { ring.run_op(op, buffer) }.await;
     }
     blocking(move || {
-        let result = write_here(fd, &buffer, offset, flags);
+        let result = write_blocking(fd, &buffer, offset, flags);
         (result, buffer)
     })
     .await
 }
 
 /// One `pwritev2`: the thread waits for the disk.
-pub(super) fn write_here(fd: RawFd, buffer: &[u8], offset: u64, flags: i32) -> io::Result<usize> {
+pub(super) fn write_blocking(
+    fd: RawFd,
+    buffer: &[u8],
+    offset: u64,
+    flags: i32,
+) -> io::Result<usize> {
     let bytes = libc::iovec {
         iov_base: buffer.as_ptr().cast_mut().cast(),
         iov_len: buffer.len(),
@@ -158,7 +163,7 @@ pub async fn fdatasync(fd: RawFd) -> io::Result<()> {
     if let Some(ring) = Ring::current() {
         let action = Action::DataSync;
         // SAFETY: the operation has no memory of its own.
-        return unsafe { ring.file(Op { fd, action }, ()) }
+        return unsafe { ring.run_file_op(Op { fd, action }, ()) }
             .await
             .0
             .map(drop);
@@ -204,7 +209,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
         let _ = sender.send(done);
     };
     in_background(guarded);
-    match answer(receiver).await {
+    match receive_from_thread(receiver).await {
         Some(Ok(value)) => value,
         Some(Err(panic)) => resume_unwind(panic),
         None => unreachable!("the work sends whatever becomes of it"),
@@ -220,7 +225,7 @@ pub fn in_background(work: impl FnOnce() + Send + 'static) {
 }
 
 /// Waits for an answer that another thread gives; `None` where it dropped its end.
-pub async fn answer<T>(receiver: oneshot::Receiver<T>) -> Option<T> {
+pub async fn receive_from_thread<T>(receiver: oneshot::Receiver<T>) -> Option<T> {
     super::cross_thread(receiver).await.ok()
 }
 
@@ -236,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_another_thread_are_never_missed() {
+    fn wakes_from_another_thread_are_never_missed() {
         let (requests, inbox) = crossbeam::channel::bounded::<oneshot::Sender<u32>>(1);
         let thread = std::thread::spawn(move || {
             for (number, request) in (0..).zip(inbox) {
@@ -247,7 +252,7 @@ mod tests {
             for number in 0..20_000 {
                 let (sender, receiver) = oneshot::channel();
                 requests.send(sender).expect("the thread is there");
-                assert_eq!(answer(receiver).await, Some(number));
+                assert_eq!(receive_from_thread(receiver).await, Some(number));
             }
         });
         thread.join().expect("the thread ends");

@@ -24,7 +24,7 @@ const BLOCKS: u16 = PEER_OFFSET / BLOCK_PORTS;
 /// A block that is this process' as long as it lives: a name in the kernel that only one can have.
 struct Block {
     unused: Range<u16>,
-    _name: UnixListener,
+    _lock: UnixListener,
 }
 
 impl Block {
@@ -33,7 +33,7 @@ impl Block {
         let first = FIRST + number * BLOCK_PORTS;
         Some(Block {
             unused: first..first + BLOCK_PORTS,
-            _name: UnixListener::bind_addr(&name).ok()?,
+            _lock: UnixListener::bind_addr(&name).ok()?,
         })
     }
 }

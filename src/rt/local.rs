@@ -34,7 +34,7 @@ thread_local! {
 
 /// Whether this executor runs on the calling thread.
 #[inline]
-pub(super) fn is_here() -> bool {
+pub(super) fn is_current() -> bool {
     LOCAL.with_borrow(Option::is_some)
 }
 
@@ -45,22 +45,22 @@ pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
         woken: Mutex::new(Some(Vec::new())),
         any_woken: AtomicBool::new(false),
     });
-    assert!(!is_here(), "one executor for each thread");
+    assert!(!is_current(), "one executor for each thread");
     LOCAL.set(Some(Local {
         remote: remote.clone(),
         ready: VecDeque::new(),
     }));
-    let _running = Running(remote.clone());
+    let _running = ExecutorGuard(remote.clone());
     let mut future = pin!(future);
     // The root future borrows, so it is no task. An endless task stands in for it in the queue.
-    let turn = std::rc::Rc::new(RefCell::new(None::<Waker>));
-    let its_turn = turn.clone();
-    let _stand_in = spawn(std::future::poll_fn(move |context| {
-        its_turn.replace(Some(context.waker().clone()));
+    let root_waker = std::rc::Rc::new(RefCell::new(None::<Waker>));
+    let shared_waker = root_waker.clone();
+    let _placeholder = spawn(std::future::poll_fn(move |context| {
+        shared_waker.replace(Some(context.waker().clone()));
         Poll::<()>::Pending
     }));
     loop {
-        if let Some(waker) = turn.take()
+        if let Some(waker) = root_waker.take()
             && let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker))
         {
             return output;
@@ -125,9 +125,9 @@ fn idle() {
 }
 
 /// Ends the executor, also after a panic, and drops the tasks that are ready.
-struct Running(Arc<Remote>);
+struct ExecutorGuard(Arc<Remote>);
 
-impl Drop for Running {
+impl Drop for ExecutorGuard {
     fn drop(&mut self) {
         // Dropping one task may wake others.
         while let Some(runnable) = next(&self.0) {

@@ -13,14 +13,14 @@ static LOWEST_WASTED: AtomicU64 = AtomicU64::new(u64::MAX);
 /// What is always in use in a simulation: whoever has this for a limit needs room for all that comes.
 const SIMULATED_BYTES: u64 = 1 << 30;
 
-static LOOKS: AtomicU64 = AtomicU64::new(0);
+static SAMPLES: AtomicU64 = AtomicU64::new(0);
 
 /// What is free for less than so many looks may be on its way back to the system.
-const WASTED_LOOKS: u64 = 10;
+const WASTED_WINDOW_SAMPLES: u64 = 10;
 
 /// Bytes that the machine has, or the limit of this process' cgroup if that is lower. Read once; 0 where
 /// nobody tells.
-pub fn there_is() -> u64 {
+pub fn total_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
     *BYTES.get_or_init(|| {
         let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -57,7 +57,7 @@ pub fn resident_bytes() -> u64 {
 
 /// Whether [`in_use`] is one node's memory: true in the server and in a simulation, false in an application.
 pub fn is_process_counted() -> bool {
-    cfg!(feature = "sim") || super::allocator::has_upkeep()
+    cfg!(feature = "sim") || super::allocator::has_hooks()
 }
 
 /// Bytes that the allocator has handed out, where it counts them ([`Counted`](super::Counted)); else 0. O(1).
@@ -66,24 +66,24 @@ pub fn in_use() -> u64 {
     if cfg!(feature = "sim") {
         return SIMULATED_BYTES;
     }
-    super::allocator::handed_out().unwrap_or(0)
+    super::allocator::allocated_bytes().unwrap_or(0)
 }
 
-/// The most that was in use when somebody looked ([`note`]).
+/// The most that was in use when somebody looked ([`sample`]).
 pub fn in_use_peak() -> u64 {
     PEAK_BYTES.load(Ordering::Relaxed)
 }
 
 /// Looks at what is in use and what is resident, for [`in_use_peak`] and [`wasted`]. About ten times a second.
-pub fn note() {
+pub fn sample() {
     let in_use = in_use();
     PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
     let wasted = private_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
-    let looks = LOOKS.fetch_add(1, Ordering::Relaxed);
+    let samples = SAMPLES.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_WASTED
         .fetch_min(wasted, Ordering::Relaxed)
         .min(wasted);
-    if looks.is_multiple_of(WASTED_LOOKS) {
+    if samples.is_multiple_of(WASTED_WINDOW_SAMPLES) {
         WASTED_BYTES.store(lowest, Ordering::Relaxed);
         LOWEST_WASTED.store(u64::MAX, Ordering::Relaxed);
     }
@@ -112,7 +112,7 @@ fn private_pages() -> Option<u64> {
 
 /// Asks for the cache line at an address, whatever is there.
 #[inline]
-pub fn ask<T>(at: *const T) {
+pub fn prefetch<T>(at: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch reads nothing that the program could see, and may be given any address.
     unsafe {
@@ -155,12 +155,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_some() {
-        assert!(there_is() > 1 << 20);
+    fn total_memory_is_detected() {
+        assert!(total_bytes() > 1 << 20);
     }
 
     #[test]
-    fn the_page_size_is_the_kernels() {
+    fn page_size_matches_the_kernel() {
         let page = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let page = page.split("KernelPageSize:").nth(1).unwrap();
         let kib: u64 = page.split_whitespace().next().unwrap().parse().unwrap();
@@ -168,8 +168,8 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_those_of_the_classes() {
-        for (asked, given) in [
+    fn good_size_rounds_up_to_size_classes() {
+        for (requested, rounded) in [
             (0, 0),
             (1, 8),
             (8, 8),
@@ -186,8 +186,8 @@ mod tests {
             (66_576, 81_920),
             (3_000_000, 3_002_368),
         ] {
-            assert_eq!(good_size(asked), given, "{asked}");
-            assert_eq!(good_size(given), given);
+            assert_eq!(good_size(requested), rounded, "{requested}");
+            assert_eq!(good_size(rounded), rounded);
         }
     }
 }

@@ -38,9 +38,9 @@ struct Sender<M> {
 /// Makes the queues of `doorbells.len()` cores.
 pub fn mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
     let count = doorbells.len();
-    let room = MESSAGES_PER_SENDER * count.saturating_sub(1).max(1);
+    let capacity = MESSAGES_PER_SENDER * count.saturating_sub(1).max(1);
     let queues: Vec<Queue<M>> = (0..count)
-        .map(|_| Arc::new(ArrayQueue::new(room)))
+        .map(|_| Arc::new(ArrayQueue::new(capacity)))
         .collect();
     let sender = |to: usize| Sender {
         queue: queues[to].clone(),
@@ -121,7 +121,7 @@ impl<M> Mesh<M> {
 
     /// Whether a message waits.
     #[inline]
-    pub fn has_mail(&self) -> bool {
+    pub fn has_messages(&self) -> bool {
         !self.inbox.is_empty()
     }
 }

@@ -3,7 +3,7 @@
 //! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With
 //! io_uring the executor is glommio's, but the ring is our own: glommio's lacks COOP_TASKRUN, and its TCP
 //! streams cost a poll and two calls a request. With epoll both are our own ([`backend`]). The core's main
-//! task ends its turns in the ring ([`Ring::rest`]): the executor's other tasks run, timers fire
+//! task ends its turns in the ring ([`Ring::submit_and_wait`]): the executor's other tasks run, timers fire
 //! ([`timer`]), and when nothing is left the thread sleeps there until the kernel or another core's
 //! doorbell ([`park`]) wakes it. glommio's own reactor, at whose rings a sleep and a wake cost some fifteen
 //! system calls, does not run at all.
@@ -24,11 +24,10 @@ pub mod allocator;
 pub mod backend;
 pub mod blocking;
 pub mod cgroup;
+mod core_instant;
 pub mod cpus;
 mod cross;
 mod detached;
-#[cfg(test)]
-pub mod dice;
 mod discard;
 mod driver;
 pub mod executor;
@@ -39,7 +38,6 @@ pub mod free_port;
 mod local;
 pub mod memory;
 pub mod mesh;
-mod moment;
 #[cfg(not(feature = "sim"))]
 pub mod net;
 #[cfg(not(feature = "sim"))]
@@ -54,17 +52,19 @@ pub mod sim;
 #[cfg(test)]
 pub mod skip;
 pub mod socket;
+#[cfg(test)]
+pub mod test_rng;
 mod threads;
 pub mod timer;
 
-pub use allocator::{Counted, Upkeep};
+pub use allocator::{AllocatorHooks, Counted};
 pub use backend::{Backend, Runtime};
-pub use cross::{Crossing, cross_thread};
+pub use core_instant::CoreInstant;
+pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
-pub use discard::{discard, is_discarding, stand_back};
+pub use discard::{discard, is_discarding, lower_priority};
 pub use executor::{counted, sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
-pub use moment::Moment;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};
 pub use rlimits::{descriptor_budget, descriptors_max, raise_soft_limits};

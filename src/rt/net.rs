@@ -27,9 +27,9 @@ pub struct Stream(Rc<TcpStream>);
 
 /// Ends a connection whose operation is given up: it would otherwise hold its socket and its memory
 /// until the other side does something.
-struct Unfinished<'s>(Option<&'s Stream>);
+struct ShutdownOnDrop<'s>(Option<&'s Stream>);
 
-impl Drop for Unfinished<'_> {
+impl Drop for ShutdownOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(stream) = self.0 {
             stream.shutdown();
@@ -41,19 +41,20 @@ impl Stream {
     /// Runs an operation to its end. Dropping the future ends the connection.
     ///
     /// # Safety
-    /// As of [`Ring::awaited`]; the socket is kept open.
+    /// As of [`Ring::run_op`]; the socket is kept open.
     async unsafe fn operate<K: 'static>(
         &self,
         ring: &Ring,
         action: Action,
-        keep: K,
+        resources: K,
     ) -> (io::Result<usize>, K) {
-        let mut unfinished = Unfinished(Some(self));
+        let mut guard = ShutdownOnDrop(Some(self));
         let fd = self.0.as_raw_fd();
         // SAFETY: as the caller promises.
-        let (result, kept) = unsafe { ring.awaited(Op { fd, action }, (keep, self.clone())) }.await;
-        unfinished.0 = None;
-        (result, kept.0)
+        let (result, returned) =
+            unsafe { ring.run_op(Op { fd, action }, (resources, self.clone())) }.await;
+        guard.0 = None;
+        (result, returned.0)
     }
 
     /// Connects to `address`. Dropping the future gives the attempt up.
@@ -73,12 +74,12 @@ impl Stream {
     }
 
     /// Lets the kernel give the connection up when what was sent stays unacknowledged for
-    /// `silence`, or when nobody answers its probes for about that long.
+    /// `timeout`, or when nobody answers its probes for about that long.
     ///
     /// # Errors
     /// As setsockopt(2).
-    pub fn set_patience(&self, silence: Duration) -> io::Result<()> {
-        socket::set_patience(&self.0, silence)
+    pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        socket::set_timeout(&self.0, timeout)
     }
 
     /// Receives up to the length of `buffer` into its front. 0 bytes: the other side has ended.
@@ -115,8 +116,8 @@ impl Stream {
             let length = rest.len().min(i32::MAX as usize) as u32;
             let action = Action::Send(rest.as_ptr(), length);
             // SAFETY: as in `receive`.
-            let (result, kept) = unsafe { self.operate(&ring, action, bytes) }.await;
-            bytes = kept;
+            let (result, returned) = unsafe { self.operate(&ring, action, bytes) }.await;
+            bytes = returned;
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), bytes),
                 Ok(count) => sent += count,
@@ -139,10 +140,10 @@ impl Stream {
 
     /// Whether the other side is on this machine.
     pub fn is_local(&self) -> bool {
-        let (Ok(peer), Ok(own)) = (self.0.peer_addr(), self.0.local_addr()) else {
+        let (Ok(peer), Ok(local)) = (self.0.peer_addr(), self.0.local_addr()) else {
             return false;
         };
-        peer.ip().is_loopback() || peer.ip() == own.ip()
+        peer.ip().is_loopback() || peer.ip() == local.ip()
     }
 
     /// Gives the socket to another thread, set not to wait. No operation may be under way.
@@ -198,7 +199,7 @@ impl Listener {
         let (fd, action) = (self.0.as_raw_fd(), Action::Accept(libc::SOCK_CLOEXEC));
         let op = Op { fd, action };
         // SAFETY: no memory is passed; the listener is kept until the operation ends.
-        let (accepted, _listener) = unsafe { ring()?.awaited(op, self.clone()) }.await;
+        let (accepted, _listener) = unsafe { ring()?.run_op(op, self.clone()) }.await;
         let fd = accepted? as i32;
         // SAFETY: the descriptor is new and owned here alone.
         let stream = Stream(Rc::new(unsafe { TcpStream::from_raw_fd(fd) }));
@@ -230,8 +231,8 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     let lookup = LOOKUPS.with(Arc::clone);
     if Arc::strong_count(&lookup) > 1 + LOOKUPS_MAX {
-        let why = "too many concurrent DNS lookups";
-        return Err(io::Error::new(io::ErrorKind::WouldBlock, why));
+        let reason = "too many concurrent DNS lookups";
+        return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
     }
     let (sender, receiver) = oneshot::channel();
     let name = host.to_string();
@@ -243,7 +244,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
             // Whoever asked may have given up.
             let _ = sender.send(found.map(Vec::from_iter));
         })?;
-    let found = super::file::answer(receiver).await;
+    let found = super::file::receive_from_thread(receiver).await;
     let found = found.unwrap_or_else(|| Err(io::Error::other("DNS lookup aborted")))?;
     if found.is_empty() {
         return Err(io::Error::new(
@@ -255,7 +256,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// What `future` gives, if it takes no longer than `duration`.
-pub async fn within<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
+pub async fn with_timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     let timer = std::pin::pin!(super::sleep(duration));
     match select(future, timer).await {
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_go_both_ways_and_an_end_is_seen() {
+    fn a_stream_echoes_data_and_reports_eof() {
         on_each_backend(async || {
             let (listener, address) = listener();
             super::super::spawn(async move {
@@ -316,7 +317,7 @@ mod tests {
                 }
             });
             let stream = Stream::connect(address).await.unwrap();
-            stream.set_patience(Duration::from_secs(2)).unwrap();
+            stream.set_timeout(Duration::from_secs(2)).unwrap();
             // More than the socket's buffers take: it must be read while it is written.
             let sent: Vec<u8> = (0..8_000_000u32).map(|number| number as u8).collect();
             let (writer, copy) = (stream.clone(), sent.clone());
@@ -333,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_looked_up_a_few_at_a_time() {
+    fn concurrent_lookups_are_limited() {
         on_each_backend(async || {
             let mut slow: Vec<_> = (0..LOOKUPS_MAX).map(|_| LOOKUPS.with(Arc::clone)).collect();
             let refused = resolve("localhost", 1).await.unwrap_err();
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn closing_ends_what_waits() {
+    fn closing_completes_pending_receives_and_accepts() {
         on_each_backend(async || {
             let (listener, address) = listener();
             let stream = Stream::connect(address).await.unwrap();
@@ -375,20 +376,28 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_given_up_ends_its_connection() {
+    fn dropping_an_operation_shuts_down_its_connection() {
         on_each_backend(async || {
             let (listener, address) = listener();
             let stream = Stream::connect(address).await.unwrap();
             let accepted = listener.accept().await.unwrap();
-            let silence = stream.receive(vec![0; 10]);
-            assert!(within(Duration::from_millis(5), silence).await.is_none());
+            let pending = stream.receive(vec![0; 10]);
+            assert!(
+                with_timeout(Duration::from_millis(5), pending)
+                    .await
+                    .is_none()
+            );
             drop(stream);
             assert_eq!(accepted.receive(vec![0; 10]).await.0.unwrap(), 0);
             // With its backlog full, a listener neither answers nor refuses: the socket must not stay behind.
-            let deaf = socket::listen("127.0.0.1:0".parse().unwrap(), 0).unwrap();
-            let deaf = deaf.local_addr().map(|address| (deaf, address)).unwrap();
+            let unresponsive = socket::listen("127.0.0.1:0".parse().unwrap(), 0).unwrap();
+            let unresponsive = unresponsive
+                .local_addr()
+                .map(|address| (unresponsive, address))
+                .unwrap();
             for _ in 0..20 {
-                let _ = within(Duration::from_millis(2), Stream::connect(deaf.1)).await;
+                let _ =
+                    with_timeout(Duration::from_millis(2), Stream::connect(unresponsive.1)).await;
             }
             // An operation holds its socket.
             let ended = async {
@@ -396,12 +405,12 @@ mod tests {
                     super::super::sleep(Duration::from_millis(1)).await;
                 }
             };
-            assert!(within(Duration::from_secs(30), ended).await.is_some());
+            assert!(with_timeout(Duration::from_secs(30), ended).await.is_some());
         });
     }
 
     #[test]
-    fn names_are_looked_up() {
+    fn resolve_handles_names_literals_and_unknown_hosts() {
         on_each_backend(async || {
             let found = resolve("localhost", 7).await.unwrap();
             assert!(found.iter().all(|address| address.ip().is_loopback()));

@@ -11,14 +11,14 @@ use crate::sync::Mutex;
 
 /// How other threads wake a core.
 #[derive(Clone)]
-pub struct Doorbell(Arc<Bell>);
+pub struct Doorbell(Arc<DoorbellState>);
 
-struct Bell {
+struct DoorbellState {
     eventfd: OwnedFd,
     parked: AtomicBool,
     /// Tasks of the core that other threads called, and whether there are any.
-    calls: Mutex<Vec<u64>>,
-    called: AtomicBool,
+    wakes: Mutex<Vec<u64>>,
+    has_wakes: AtomicBool,
 }
 
 impl Doorbell {
@@ -33,11 +33,11 @@ impl Doorbell {
             }
             OwnedFd::from_raw_fd(fd)
         };
-        Ok(Doorbell(Arc::new(Bell {
+        Ok(Doorbell(Arc::new(DoorbellState {
             eventfd,
             parked: AtomicBool::new(false),
-            calls: Mutex::default(),
-            called: AtomicBool::new(false),
+            wakes: Mutex::default(),
+            has_wakes: AtomicBool::new(false),
         })))
     }
 
@@ -55,24 +55,24 @@ impl Doorbell {
     }
 
     /// Asks the core to wake one of its tasks, by its number.
-    pub(super) fn call(&self, number: u64) {
-        self.0.calls.lock().push(number);
-        self.0.called.store(true, Ordering::Release);
+    pub(super) fn wake_task(&self, number: u64) {
+        self.0.wakes.lock().push(number);
+        self.0.has_wakes.store(true, Ordering::Release);
         self.ring();
     }
 
     /// Whether there are calls.
-    pub(super) fn is_called(&self) -> bool {
-        self.0.called.load(Ordering::Relaxed)
+    pub(super) fn has_task_wakes(&self) -> bool {
+        self.0.has_wakes.load(Ordering::Relaxed)
     }
 
     /// The calls since the last time.
-    pub(super) fn take_calls(&self) -> Vec<u64> {
-        if !self.is_called() {
+    pub(super) fn take_task_wakes(&self) -> Vec<u64> {
+        if !self.has_task_wakes() {
             return Vec::new();
         }
-        self.0.called.store(false, Ordering::Relaxed);
-        std::mem::take(&mut *self.0.calls.lock())
+        self.0.has_wakes.store(false, Ordering::Relaxed);
+        std::mem::take(&mut *self.0.wakes.lock())
     }
 }
 
@@ -107,13 +107,13 @@ impl Parker {
         self.0.notified.set(true);
     }
 
-    /// Whether something was notified since the last call of [`Parker::begin_turn`].
+    /// Whether something was notified since the last call of [`Parker::start_iteration`].
     pub(super) fn is_notified(&self) -> bool {
         self.0.notified.get()
     }
 
     /// The main task looks at everything from here on.
-    pub(super) fn begin_turn(&self) {
+    pub(super) fn start_iteration(&self) {
         self.0.notified.set(false);
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - The suspended task keeps all its borrows. Code that reaches a [`point`] holds no `RefCell` borrow
-//!   that another task or [`Ring::rest`](super::Ring::rest) needs.
+//!   that another task or [`Ring::submit_and_wait`](super::Ring::submit_and_wait) needs.
 //! - The task is not polled, and so not re-entered, while it is suspended.
 
 use std::cell::Cell;
@@ -48,8 +48,8 @@ pub async fn run<T: 'static>(
     mut meanwhile: impl AsyncFnMut(),
 ) -> io::Result<T> {
     /// Also after a panic.
-    struct Leave;
-    impl Drop for Leave {
+    struct YielderGuard;
+    impl Drop for YielderGuard {
         fn drop(&mut self) {
             YIELDER.set(None);
         }
@@ -61,9 +61,9 @@ pub async fn run<T: 'static>(
     let body = move |yielder: &Yielder<(), Suspended>, ()| {
         loop {
             YIELDER.set(Some(NonNull::from(yielder)));
-            let leave = Leave;
+            let guard = YielderGuard;
             let polled = poll();
-            drop(leave);
+            drop(guard);
             match polled {
                 Poll::Ready(output) => return output,
                 Poll::Pending => yielder.suspend(Suspended::Pending),

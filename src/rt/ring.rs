@@ -2,7 +2,7 @@
 //!
 //! Operations on clients' sockets come back as [`Completion`]s to the core's main task; those on
 //! files and on peers' sockets are futures. What is pushed is submitted at the end of the main task's
-//! turn ([`Ring::rest`]), which also gathers what completed and sleeps where nothing is left to do.
+//! turn ([`Ring::submit_and_wait`]), which also gathers what completed and sleeps where nothing is left to do.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::backend::Backend;
 use super::driver::{
-    Action, Buffers, Driver, Ended, Epoll, Event, Op, Operations, Spin, Uring, outcome,
+    Action, Buffers, CompletionAction, Driver, Epoll, Event, Op, Operations, Spin, Uring, outcome,
 };
 use super::park::{Doorbell, Parker};
 use super::{blocking, cross, executor, timer};
@@ -54,14 +54,14 @@ pub enum Completion {
 }
 
 /// What the kernel reads during a vectored send, besides the bytes.
-pub struct Gather {
+pub struct VectoredSend {
     slices: Vec<libc::iovec>,
     header: libc::msghdr,
 }
 
-impl Default for Gather {
+impl Default for VectoredSend {
     fn default() -> Self {
-        Gather {
+        VectoredSend {
             slices: Vec::new(),
             // SAFETY: zeros are a header without an address and without data.
             header: unsafe { std::mem::zeroed() },
@@ -75,7 +75,7 @@ const SEND: u64 = 3 << 56;
 const FILE: u64 = 4 << 56;
 const IGNORE: u64 = 5 << 56;
 const AWAITED: u64 = 6 << 56;
-const KIND: u64 = 0xFF << 56;
+const KIND_MASK: u64 = 0xFF << 56;
 
 /// One core's ring. Cheap to clone; not `Send`.
 #[derive(Clone)]
@@ -132,9 +132,9 @@ impl Ring {
         &self.0.parker
     }
 
-    /// Lets this core look for work before it sleeps, `longest` at most, where that pays.
-    pub fn spin_before_sleep(&self, longest: Duration) {
-        self.0.spin.set_longest(longest);
+    /// Lets this core look for work before it sleeps, `limit` at most, where that pays.
+    pub fn spin_before_sleep(&self, limit: Duration) {
+        self.0.spin.set_limit(limit);
     }
 
     /// What wakes this core.
@@ -143,27 +143,27 @@ impl Ring {
     }
 
     /// Whether this thread has a ring.
-    pub fn is_here() -> bool {
+    pub fn has_current() -> bool {
         CURRENT.with_borrow(|current| current.is_some())
     }
 
     /// Ends a turn of the core's main task: lets the executor's other tasks run, submits what was
     /// pushed, gathers what completed. Where nothing is left to do it sleeps until something
-    /// completes, a timer is due, or another core rings, `longest` at most: nothing runs, the main
+    /// completes, a timer is due, or another core rings, `limit` at most: nothing runs, the main
     /// task is not `busy` and nothing was notified, and `has_work` finds nothing that would come
     /// without a wake. Answers whether anything completed.
     ///
     /// # Errors
     /// When the kernel refuses the ring itself: nothing can go on.
-    pub async fn rest(
+    pub async fn submit_and_wait(
         &self,
         completions: &mut Vec<Completion>,
         busy: bool,
-        longest: Duration,
+        limit: Duration,
         has_work: impl FnOnce() -> bool,
     ) -> io::Result<bool> {
         let parker = &self.0.parker;
-        cross::wake_called(parker.doorbell());
+        cross::wake_queued(parker.doorbell());
         timer::fire();
         let mut is_idle = false;
         for _ in 0..ROUNDS_MAX {
@@ -177,13 +177,13 @@ impl Ring {
         let mut sleep = None;
         if is_idle && !busy && !parker.is_notified() {
             parker.arm();
-            if !has_work() && !parker.doorbell().is_called() {
-                sleep = Some(timer::until_next().map_or(longest, |due| due.min(longest)));
+            if !has_work() && !parker.doorbell().has_task_wakes() {
+                sleep = Some(timer::until_next().map_or(limit, |due| due.min(limit)));
             }
         }
         let entered = self.enter(completions, sleep);
         parker.disarm();
-        parker.begin_turn();
+        parker.start_iteration();
         entered
     }
 
@@ -191,8 +191,8 @@ impl Ring {
     /// ([`blocking`]). Answers whether there were any.
     ///
     /// # Errors
-    /// As of [`Ring::rest`].
-    pub fn stand_still(&self, completions: &mut Vec<Completion>) -> io::Result<bool> {
+    /// As of [`Ring::submit_and_wait`].
+    pub fn run_inline_writes(&self, completions: &mut Vec<Completion>) -> io::Result<bool> {
         let any = blocking::has_waiting();
         if any {
             self.enter(completions, None)?;
@@ -212,21 +212,21 @@ impl Ring {
         self.push_waiting(&mut driver);
         // A ring that was full leaves something out: a sleep would not hear of it.
         let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_file_to_submit());
-        let (mut any, mut came) = (false, 0);
-        let each = |event: Event| {
-            match (decode(event), event.tag & KIND) {
+        let (mut any, mut arrivals) = (false, 0);
+        let on_event = |event: Event| {
+            match (decode(event), event.tag & KIND_MASK) {
                 (Some(completion), _) => completions.push(completion),
                 (None, FILE | AWAITED) => self.complete_operation(event),
                 (None, _) => {}
             }
             any = true;
-            came += u32::from(event.tag & KIND != SEND);
+            arrivals += u32::from(event.tag & KIND_MASK != SEND);
         };
         match &mut *driver {
-            Driver::Uring(uring) => uring.enter(sleep, &self.0.spin, each)?,
-            Driver::Epoll(epoll) => epoll.enter(sleep, &self.0.spin, each)?,
+            Driver::Uring(uring) => uring.enter(sleep, &self.0.spin, on_event)?,
+            Driver::Epoll(epoll) => epoll.enter(sleep, &self.0.spin, on_event)?,
         }
-        self.0.spin.note(came);
+        self.0.spin.record_events(arrivals);
         Ok(any)
     }
 
@@ -238,8 +238,8 @@ impl Ring {
 
     /// Whether a file operation ended since the last call.
     #[inline]
-    pub fn take_file_ended(&self) -> bool {
-        std::mem::take(&mut self.0.operations.borrow_mut().file_ended)
+    pub fn take_file_completed(&self) -> bool {
+        std::mem::take(&mut self.0.operations.borrow_mut().file_completed)
     }
 
     /// Whether an operation on a file, or on a peer's socket, waits for the turn's end to be
@@ -308,7 +308,7 @@ impl Ring {
         &self,
         socket: RawFd,
         slices: impl Iterator<Item = &'s [u8]>,
-        gather: &mut Gather,
+        gather: &mut VectoredSend,
         token: Token,
     ) {
         gather.slices.clear();
@@ -356,20 +356,20 @@ impl Ring {
         }
     }
 
-    /// Runs a file operation, whose end the main task is told ([`Ring::take_file_ended`]). `keep`
+    /// Runs a file operation, whose end the main task is told ([`Ring::take_file_completed`]). `resources`
     /// holds whatever memory `op` points to.
     ///
     /// # Errors
     /// As the operation's own.
     ///
     /// # Safety
-    /// Every pointer in `op` must stay valid as long as `keep` lives, and its descriptor open.
-    pub(super) unsafe fn file<K: 'static>(
+    /// Every pointer in `op` must stay valid as long as `resources` lives, and its descriptor open.
+    pub(super) unsafe fn run_file_op<K: 'static>(
         &self,
         op: Op,
-        keep: K,
+        resources: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.begin(op, keep, FILE)
+        self.start_op(op, resources, FILE)
     }
 
     /// Runs any other operation that is awaited where it was begun. The main task submits it and
@@ -379,38 +379,38 @@ impl Ring {
     /// As the operation's own.
     ///
     /// # Safety
-    /// As of [`Ring::file`]. `keep` outlives a dropped future until the operation has ended.
-    pub(super) unsafe fn awaited<K: 'static>(
+    /// As of [`Ring::run_file_op`]. `resources` outlives a dropped future until the operation has ended.
+    pub(super) unsafe fn run_op<K: 'static>(
         &self,
         op: Op,
-        keep: K,
+        resources: K,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
-        self.begin(op, keep, AWAITED)
+        self.start_op(op, resources, AWAITED)
     }
 
-    fn begin<K: 'static>(
+    fn start_op<K: 'static>(
         &self,
         op: Op,
-        keep: K,
+        resources: K,
         kind: u64,
     ) -> impl Future<Output = (io::Result<usize>, K)> + use<K> {
         let mut operations = self.0.operations.borrow_mut();
-        let place = operations.begin(Box::new(keep), op, kind);
+        let index = operations.start(Box::new(resources), op, kind);
         drop(operations);
         let mut handle = OperationHandle {
             ring: self.clone(),
-            place,
+            index,
             done: false,
         };
         poll_fn(move |context| {
             let mut operations = handle.ring.0.operations.borrow_mut();
-            let polled = operations.poll(handle.place, context);
+            let polled = operations.poll(handle.index, context);
             drop(operations);
-            polled.map(|(result, keep)| {
+            polled.map(|(result, resources)| {
                 handle.done = true;
-                let keep = keep.downcast::<K>();
-                let keep = keep.unwrap_or_else(|_| unreachable!("stored as K above"));
-                (outcome(result), *keep)
+                let resources = resources.downcast::<K>();
+                let resources = resources.unwrap_or_else(|_| unreachable!("stored as K above"));
+                (outcome(result), *resources)
             })
         })
     }
@@ -420,7 +420,7 @@ impl Ring {
     pub async fn drive<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         let mut completions = Vec::new();
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(WakeFlag::default());
         let waker = Waker::from(woken.clone());
         loop {
             woken.0.store(false, Ordering::Relaxed);
@@ -430,7 +430,7 @@ impl Ring {
             let is_woken = || woken.0.load(Ordering::Relaxed);
             // A ring that the kernel gave up is met again, and reported, by the main task.
             let _ = self
-                .rest(&mut completions, is_woken(), SLEEP_MAX, is_woken)
+                .submit_and_wait(&mut completions, is_woken(), SLEEP_MAX, is_woken)
                 .await;
         }
     }
@@ -452,13 +452,13 @@ impl Ring {
 
     fn complete_operation(&self, event: Event) {
         let mut operations = self.0.operations.borrow_mut();
-        operations.file_ended |= event.tag & KIND == FILE;
-        let ended = operations.complete((event.tag & !KIND) as u32, event.result);
+        operations.file_completed |= event.tag & KIND_MASK == FILE;
+        let completed = operations.complete((event.tag & !KIND_MASK) as u32, event.result);
         drop(operations);
-        match ended {
-            Some(Ended::Wake(waker)) => waker.wake(),
+        match completed {
+            Some(CompletionAction::Wake(waker)) => waker.wake(),
             // It may close a socket.
-            Some(Ended::Drop(kept)) => drop(kept),
+            Some(CompletionAction::Drop(resources)) => drop(resources),
             None => {}
         }
     }
@@ -466,9 +466,9 @@ impl Ring {
 
 /// A future that is polled again whatever happened is to be polled at once.
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -477,7 +477,7 @@ impl Wake for Woken {
 /// Leaves the operation's memory to the ring when its future is dropped before the completion.
 struct OperationHandle {
     ring: Ring,
-    place: u32,
+    index: u32,
     done: bool,
 }
 
@@ -486,16 +486,16 @@ impl Drop for OperationHandle {
         if self.done {
             return;
         }
-        let kept = self.ring.0.operations.borrow_mut().abandon(self.place);
-        drop(kept);
+        let resources = self.ring.0.operations.borrow_mut().abandon(self.index);
+        drop(resources);
     }
 }
 
 #[inline]
 fn decode(event: Event) -> Option<Completion> {
-    let (token, result) = (event.tag & !KIND, outcome(event.result));
+    let (token, result) = (event.tag & !KIND_MASK, outcome(event.result));
     let Event { more, buffer, .. } = event;
-    match event.tag & KIND {
+    match event.tag & KIND_MASK {
         ACCEPT => Some(Completion::Accepted {
             token,
             result: result.map(|fd| fd as RawFd),

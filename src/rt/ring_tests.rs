@@ -22,11 +22,11 @@ fn as_main_task(test: impl AsyncFn(&Ring)) {
 
 /// The next completions; at least one.
 async fn next(ring: &Ring) -> Vec<Completion> {
-    let (mut completions, begun) = (Vec::new(), Instant::now());
+    let (mut completions, started) = (Vec::new(), Instant::now());
     while completions.is_empty() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "a completion");
-        let rested = ring.rest(&mut completions, false, SLEEP_MAX, || false);
-        rested.await.unwrap();
+        assert!(started.elapsed() < Duration::from_secs(60), "a completion");
+        let submitted = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, || false);
+        submitted.await.unwrap();
     }
     completions
 }
@@ -74,7 +74,7 @@ fn an_accept_takes_one_connection_or_is_cancelled() {
 }
 
 #[test]
-fn a_stream_arrives_whole_although_the_buffers_run_out() {
+fn a_stream_arrives_intact_when_receive_buffers_run_out() {
     as_main_task(async |ring| {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let length = usize::from(BUFFERS) * BUFFER_BYTES + 100_000;
@@ -127,14 +127,14 @@ fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
         theirs.write_all(b"x").unwrap();
         let mut completions = Vec::new();
         let short = Duration::from_micros(500);
-        let rested = ring.rest(&mut completions, false, short, || false);
-        assert!(!rested.await.unwrap());
+        let submitted = ring.submit_and_wait(&mut completions, false, short, || false);
+        assert!(!submitted.await.unwrap());
         assert_eq!(ours.read(&mut [0; 2]).unwrap(), 1);
     });
 }
 
 #[test]
-fn a_send_to_a_full_socket_waits_until_its_peer_reads_or_leaves() {
+fn a_send_to_a_full_socket_waits_until_the_peer_reads_or_closes() {
     as_main_task(async |ring| {
         for peer_reads in [true, false] {
             let (mut ours, mut theirs) = UnixStream::pair().unwrap();
@@ -146,8 +146,8 @@ fn a_send_to_a_full_socket_waits_until_its_peer_reads_or_leaves() {
             // SAFETY: the bytes are static.
             unsafe { ring.send(ours.as_raw_fd(), b"last", 3) };
             let mut completions = Vec::new();
-            let rested = ring.rest(&mut completions, true, Duration::ZERO, || true);
-            assert!(!rested.await.unwrap());
+            let submitted = ring.submit_and_wait(&mut completions, true, Duration::ZERO, || true);
+            assert!(!submitted.await.unwrap());
             if !peer_reads {
                 drop(theirs);
                 assert!(matches!(
@@ -164,7 +164,7 @@ fn a_send_to_a_full_socket_waits_until_its_peer_reads_or_leaves() {
 }
 
 #[test]
-fn a_peer_does_not_queue_behind_a_crowd_of_clients() {
+fn a_peer_receive_is_not_starved_by_many_ready_clients() {
     const READY: usize = 300;
     crate::rt::descriptors_max();
     let runtime = crate::rt::Runtime::new(Backend::Epoll, Doorbell::new().unwrap());
@@ -181,7 +181,7 @@ fn a_peer_does_not_queue_behind_a_crowd_of_clients() {
         let mut byte = Box::new(0);
         let (fd, action) = (peer.0.as_raw_fd(), Action::Receive(&raw mut *byte, 1));
         // SAFETY: the byte is on the heap, and kept.
-        let received = unsafe { ring.awaited(Op { fd, action }, byte) };
+        let received = unsafe { ring.run_op(Op { fd, action }, byte) };
         assert!(next(&ring).await.len() < clients.len());
         let (count, byte) = futures::FutureExt::now_or_never(received).unwrap();
         assert_eq!((count.unwrap(), *byte), (1, b'x'));
@@ -189,7 +189,7 @@ fn a_peer_does_not_queue_behind_a_crowd_of_clients() {
 }
 
 #[test]
-fn files_are_written_and_their_errors_come_back() {
+fn file_writes_and_syncs_complete_or_return_their_errno() {
     on_each_backend(async || {
         let ring = Ring::current().unwrap();
         let file = tempfile::tempfile().unwrap();
@@ -202,9 +202,9 @@ fn files_are_written_and_their_errors_come_back() {
         for (written, _) in futures::future::join_all(writes).await {
             assert_eq!(written.unwrap(), file::BLOCK_BYTES);
         }
-        assert!(!ring.take_file_ended());
+        assert!(!ring.take_file_completed());
         file::fdatasync(file.as_raw_fd()).await.unwrap();
-        assert!(ring.take_file_ended());
+        assert!(ring.take_file_completed());
         let mut last = [0];
         file.read_exact_at(&mut last, 9 * 4096).unwrap();
         assert_eq!(last, [9]);

@@ -29,7 +29,7 @@ pub(super) fn locked_bytes_max() -> usize {
 
 /// The soft limits of the address space and of its private writable part, in bytes, where there are any.
 pub(super) fn mapped_bytes_max() -> [Option<u64>; 2] {
-    let limits = [libc::RLIMIT_AS, libc::RLIMIT_DATA].map(|one| get(one as i32).rlim_cur);
+    let limits = [libc::RLIMIT_AS, libc::RLIMIT_DATA].map(|resource| get(resource as i32).rlim_cur);
     limits.map(|limit| (limit != libc::RLIM_INFINITY).then_some(limit))
 }
 

@@ -73,8 +73,8 @@ impl Scratch {
             });
             // SAFETY: the bytes are on the heap and, like the file, kept until the operation ends;
             // moving the vector does not move them.
-            let (result, kept) = unsafe { ring.awaited(op, (bytes, self.clone())) }.await;
-            bytes = kept.0;
+            let (result, resources) = unsafe { ring.run_op(op, (bytes, self.clone())) }.await;
+            bytes = resources.0;
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), bytes),
                 Ok(count) => done += count,
@@ -100,8 +100,8 @@ impl Scratch {
                 offset: offset + done as u64,
             });
             // SAFETY: as in `write`.
-            let (result, kept) = unsafe { ring.awaited(op, (bytes, self.clone())) }.await;
-            bytes = kept.0;
+            let (result, resources) = unsafe { ring.run_op(op, (bytes, self.clone())) }.await;
+            bytes = resources.0;
             match result? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 count => done += count,
@@ -122,7 +122,7 @@ mod tests {
     use crate::rt::net::on_each_backend;
 
     #[test]
-    fn what_was_written_is_read_and_no_file_is_left() {
+    fn writes_are_read_back_and_leave_no_directory_entry() {
         on_each_backend(async || {
             let folder = tempfile::tempdir().unwrap();
             let inner = folder.path().join("receiving");
@@ -134,8 +134,8 @@ mod tests {
                 scratch.write(vec![2; 300_000], 5000).await.0.unwrap();
                 let read = scratch.read(4998, 4).await.unwrap();
                 assert_eq!(read, [1, 1, 2, 2]);
-                let behind = scratch.read(304_000, 2000).await.unwrap_err();
-                assert_eq!(behind.kind(), io::ErrorKind::UnexpectedEof);
+                let past_end = scratch.read(304_000, 2000).await.unwrap_err();
+                assert_eq!(past_end.kind(), io::ErrorKind::UnexpectedEof);
                 assert_eq!(std::fs::read_dir(&inner).unwrap().count(), 0);
             }
         });

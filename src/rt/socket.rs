@@ -12,9 +12,9 @@ use socket2::{Domain, SockAddr, SockRef, TcpKeepalive, Type};
 
 /// The kernel closes a killed process' sockets some time after its end, those on a ring last: a
 /// restart waits for so long until its port is free.
-pub const FREED_WITHIN: Duration = Duration::from_secs(1);
+pub const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const FREED_LOOK_EVERY: Duration = Duration::from_millis(10);
+const PORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Listens on `address`. Several cores do so on the same one (SO_REUSEPORT); the kernel spreads
 /// connections among them.
@@ -84,7 +84,7 @@ pub fn group_id(name: &str) -> io::Result<u32> {
 ///
 /// # Errors
 /// As bind(2), listen(2), chown(2) and chmod(2); `AddrInUse` where somebody listens there.
-pub fn listen_locally(
+pub fn listen_unix(
     path: &str,
     permissions: Option<u32>,
     group: Option<u32>,
@@ -116,18 +116,19 @@ pub fn listen_locally(
 
 /// Whether nobody listens on `address`, this process' own listeners excepted: SO_REUSEPORT would
 /// let a second server of the same user share the port unnoticed. Blocks for up to
-/// [`FREED_WITHIN`] where somebody does.
+/// [`PORT_RELEASE_TIMEOUT`] where somebody does.
 ///
 /// # Errors
 /// `AddrInUse`, or as bind(2).
 pub fn probe(address: SocketAddr) -> io::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match probe_socket(address) {
             Err(error)
-                if error.kind() == io::ErrorKind::AddrInUse && begun.elapsed() < FREED_WITHIN =>
+                if error.kind() == io::ErrorKind::AddrInUse
+                    && started.elapsed() < PORT_RELEASE_TIMEOUT =>
             {
-                std::thread::sleep(FREED_LOOK_EVERY);
+                std::thread::sleep(PORT_POLL_INTERVAL);
             }
             bound => return bound.map(drop),
         }
@@ -180,7 +181,7 @@ impl Socket {
     }
 
     /// Says that nothing more will be sent. What the client sends can still be received.
-    pub fn say_end(&self) {
+    pub fn shutdown_write(&self) {
         let _ = self.0.shutdown(std::net::Shutdown::Write);
     }
 
@@ -203,14 +204,14 @@ impl AsRawFd for Socket {
 }
 
 /// Lets the kernel give a TCP connection up when what was sent stays unacknowledged, or unread, for
-/// `silence`, or when nobody answers its probes for about that long.
+/// `timeout`, or when nobody answers its probes for about that long.
 ///
 /// # Errors
 /// As setsockopt(2).
-pub fn set_patience(socket: &impl AsFd, silence: Duration) -> io::Result<()> {
-    let third_s = (silence.as_secs() / 3).max(1);
+pub fn set_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
+    let third_s = (timeout.as_secs() / 3).max(1);
     keep_alive(socket, third_s, third_s)?;
-    SockRef::from(socket).set_tcp_user_timeout(Some(silence))
+    SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
 
 /// Sends up to three probes, `interval_s` apart, after `idle_s` of silence.
@@ -237,15 +238,15 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_freed_in_time_is_free() {
+    fn probe_waits_for_a_port_to_be_released() {
         let holder = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         let address = holder.local_addr().unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         let refused = probe(address).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
-        assert!(begun.elapsed() >= FREED_WITHIN);
+        assert!(started.elapsed() >= PORT_RELEASE_TIMEOUT);
         let freeing = std::thread::spawn(move || {
-            std::thread::sleep(FREED_WITHIN / 5);
+            std::thread::sleep(PORT_RELEASE_TIMEOUT / 5);
             drop(holder);
         });
         probe(address).unwrap();

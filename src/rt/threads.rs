@@ -31,10 +31,10 @@ impl CoreThread {
             for (core, doorbell) in doorbells.iter().enumerate() {
                 match CoreThread::start(core, backend, doorbell.clone()) {
                     Ok(thread) => started.push(thread),
-                    Err(why) => {
+                    Err(reason) => {
                         // The next backend may need their threads and descriptors.
-                        started.into_iter().for_each(CoreThread::end);
-                        return Err(why);
+                        started.into_iter().for_each(CoreThread::stop);
+                        return Err(reason);
                     }
                 }
             }
@@ -50,13 +50,13 @@ impl CoreThread {
     }
 
     fn start(core: usize, backend: Backend, doorbell: Doorbell) -> Result<CoreThread, Unavailable> {
-        let (made, outcome) = bounded(1);
-        let (work, given) = bounded::<Work>(1);
+        let (result_tx, result_rx) = bounded(1);
+        let (work, work_rx) = bounded::<Work>(1);
         let main = move || match Runtime::new(backend, doorbell) {
-            Err(why) => drop(made.send(Err(why))),
+            Err(reason) => drop(result_tx.send(Err(reason))),
             Ok(runtime) => {
-                if made.send(Ok(())).is_ok()
-                    && let Ok(work) = given.recv()
+                if result_tx.send(Ok(())).is_ok()
+                    && let Ok(work) = work_rx.recv()
                 {
                     work(runtime);
                 }
@@ -67,16 +67,16 @@ impl CoreThread {
         let thread = thread.map_err(|error| Unavailable(backend, error))?;
         let panicked = |_| Unavailable(backend, io::Error::other("its thread panicked"));
         let thread = CoreThread { work, thread };
-        match outcome.recv().map_err(panicked).flatten() {
+        match result_rx.recv().map_err(panicked).flatten() {
             Ok(()) => Ok(thread),
-            Err(why) => {
-                thread.end();
-                Err(why)
+            Err(reason) => {
+                thread.stop();
+                Err(reason)
             }
         }
     }
 
-    fn end(self) {
+    fn stop(self) {
         drop(self.work);
         let _ = self.thread.join();
     }

@@ -13,53 +13,53 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::ring::Ring;
-use crate::limits::CORE_LATE_MS;
+use crate::limits::CORE_STALL_MS;
 
 /// Timers that wait, by when they are due; the number tells those of one moment apart.
 #[derive(Default)]
 struct Timers {
-    waiting: BTreeMap<(Instant, u64), Waker>,
+    pending: BTreeMap<(Instant, u64), Waker>,
     next_number: u64,
 }
 
 /// Time in which a timer was due for longer than a busy core needs to serve it.
 #[derive(Clone, Copy)]
-struct Missed {
+struct StallTime {
     /// Until timers were served last.
-    served: Duration,
+    at_last_fire: Duration,
     /// The most that was told of: a late timer may be dropped before it is served.
-    told: Duration,
+    reported: Duration,
 }
 
-impl Missed {
-    const NOTHING: Missed = Missed {
-        served: Duration::ZERO,
-        told: Duration::ZERO,
+impl StallTime {
+    const ZERO: StallTime = StallTime {
+        at_last_fire: Duration::ZERO,
+        reported: Duration::ZERO,
     };
 }
 
 thread_local! {
     static TIMERS: RefCell<Timers> = RefCell::default();
-    static MISSED: Cell<Missed> = const { Cell::new(Missed::NOTHING) };
+    static STALL_TIME: Cell<StallTime> = const { Cell::new(StallTime::ZERO) };
 }
 
 /// Resolves once its duration has passed since it was made.
 pub enum Sleep {
-    Own(Own),
+    Core(CoreTimer),
     /// On a glommio executor without a ring nobody fires our own.
     Glommio(Timer),
 }
 
-pub struct Own {
+pub struct CoreTimer {
     due: Instant,
     number: Option<u64>,
 }
 
 impl Sleep {
     pub fn new(duration: Duration) -> Sleep {
-        if Ring::is_here() || super::local::is_here() {
+        if Ring::has_current() || super::local::is_current() {
             let due = Instant::now() + duration;
-            Sleep::Own(Own { due, number: None })
+            Sleep::Core(CoreTimer { due, number: None })
         } else {
             Sleep::Glommio(Timer::new(duration))
         }
@@ -71,13 +71,13 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         match &mut *self {
-            Sleep::Own(own) => own.poll_due(context),
+            Sleep::Core(own) => own.poll_due(context),
             Sleep::Glommio(timer) => Pin::new(timer).poll(context).map(drop),
         }
     }
 }
 
-impl Own {
+impl CoreTimer {
     fn poll_due(&mut self, context: &Context<'_>) -> Poll<()> {
         if Instant::now() >= self.due {
             return Poll::Ready(());
@@ -88,19 +88,19 @@ impl Own {
                 timers.next_number
             });
             let waker = context.waker().clone();
-            timers.waiting.insert((self.due, number), waker)
+            timers.pending.insert((self.due, number), waker)
         });
         drop(replaced);
         Poll::Pending
     }
 }
 
-impl Drop for Own {
+impl Drop for CoreTimer {
     fn drop(&mut self) {
         if let Some(number) = self.number {
             let key = (self.due, number);
             // A thread that ends has dropped them before.
-            let removed = TIMERS.try_with(|timers| timers.borrow_mut().waiting.remove(&key));
+            let removed = TIMERS.try_with(|timers| timers.borrow_mut().pending.remove(&key));
             drop(removed);
         }
     }
@@ -108,15 +108,18 @@ impl Drop for Own {
 
 /// Wakes whom it is time for.
 pub(super) fn fire() {
-    if TIMERS.with_borrow(|timers| timers.waiting.is_empty()) {
+    if TIMERS.with_borrow(|timers| timers.pending.is_empty()) {
         return;
     }
     let now = Instant::now();
-    let told = missed(now);
-    let served = told;
-    MISSED.set(Missed { served, told });
+    let reported = stall_time(now);
+    let at_last_fire = reported;
+    STALL_TIME.set(StallTime {
+        at_last_fire,
+        reported,
+    });
     let take_due = |timers: &mut Timers| {
-        let first = timers.waiting.first_entry()?;
+        let first = timers.pending.first_entry()?;
         (first.key().0 <= now).then(|| first.remove())
     };
     while let Some(waker) = TIMERS.with_borrow_mut(take_due) {
@@ -126,19 +129,25 @@ pub(super) fn fire() {
 
 /// How much time this core has missed until `now`, see [`Moment`](super::Moment). Never falls, and
 /// grows no faster than time passes.
-pub(super) fn missed(now: Instant) -> Duration {
-    let first = TIMERS.with_borrow(|timers| Some(timers.waiting.first_key_value()?.0.0));
+pub(super) fn stall_time(now: Instant) -> Duration {
+    let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0));
     let late = first.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
-    let late = late.saturating_sub(Duration::from_millis(CORE_LATE_MS));
-    let Missed { served, told } = MISSED.get();
-    let told = told.max(served + late);
-    MISSED.set(Missed { served, told });
-    told
+    let late = late.saturating_sub(Duration::from_millis(CORE_STALL_MS));
+    let StallTime {
+        at_last_fire,
+        reported,
+    } = STALL_TIME.get();
+    let reported = reported.max(at_last_fire + late);
+    STALL_TIME.set(StallTime {
+        at_last_fire,
+        reported,
+    });
+    reported
 }
 
 /// How long until the next one is due; zero where it is.
 pub(super) fn until_next() -> Option<Duration> {
-    let first = TIMERS.with_borrow(|timers| Some(timers.waiting.first_key_value()?.0.0))?;
+    let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0))?;
     Some(first.saturating_duration_since(Instant::now()))
 }
 
@@ -151,7 +160,7 @@ mod tests {
     use std::rc::Rc;
 
     #[test]
-    fn timers_fire_in_their_order_and_one_that_is_dropped_does_not() {
+    fn timers_fire_in_deadline_order_unless_dropped() {
         on_each_backend(async || {
             let order = Rc::new(RefCell::new(Vec::new()));
             for ms in [30, 10, 20] {
@@ -162,23 +171,23 @@ mod tests {
                 });
             }
             let late = Rc::new(Cell::new(false));
-            let (given_up, set) = (Sleep::new(Duration::from_millis(5)), late.clone());
-            let mut given_up = Box::pin(async move {
-                given_up.await;
+            let (cancelled, set) = (Sleep::new(Duration::from_millis(5)), late.clone());
+            let mut cancelled = Box::pin(async move {
+                cancelled.await;
                 set.set(true);
             });
-            assert!(futures::poll!(&mut given_up).is_pending());
-            drop(given_up);
-            let begun = Instant::now();
+            assert!(futures::poll!(&mut cancelled).is_pending());
+            drop(cancelled);
+            let started = Instant::now();
             sleep(Duration::from_millis(40)).await;
-            assert!(begun.elapsed() >= Duration::from_millis(40));
+            assert!(started.elapsed() >= Duration::from_millis(40));
             // On a busy machine all are due at once, and this task may come first.
             while order.borrow().len() < 3 {
                 sleep(Duration::from_millis(1)).await;
             }
             assert_eq!(*order.borrow(), [10, 20, 30]);
             assert!(!late.get());
-            assert!(TIMERS.with_borrow(|timers| timers.waiting.is_empty()));
+            assert!(TIMERS.with_borrow(|timers| timers.pending.is_empty()));
         });
     }
 }

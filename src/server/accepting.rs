@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use crate::client::Client;
-use crate::limits::{ACCEPTS_MAX, DESCRIPTORS_OF_PROBES, TURNED_AWAY_MAX};
+use crate::limits::{ACCEPTS_MAX, DESCRIPTORS_FOR_PROBES, REJECTED_LINGERING_MAX};
 use crate::node::Engine;
 use crate::resp::Protocol;
 use crate::rt::socket::Socket;
@@ -13,10 +13,10 @@ use crate::rt::{self, Ring};
 use crate::session::Session;
 
 use super::connection::Connection;
-use super::connections::{Connections, PLACES_MAX};
+use super::connections::{CORE_CONNECTIONS_MAX, Connections};
 use super::events::ConnectionEvent;
 use super::handoff::Handoff;
-use super::listener::Door;
+use super::listener::ListenerKind;
 use super::transport::Transport;
 
 /// What a client from elsewhere is told in protected mode.
@@ -43,7 +43,7 @@ impl Connections {
     }
 
     /// A listener brought a connection, or failed. Takes those that wait behind it, too.
-    pub(super) fn accepted(
+    pub(super) fn on_accept(
         &mut self,
         ring: &Ring,
         token: u64,
@@ -67,7 +67,7 @@ impl Connections {
                     tracing::warn!("accept: {error}; connections wait until descriptors free up");
                 }
                 // At once it would only fail again, as often as the core turns.
-                self.unaccepting.push(token);
+                self.accept_retries.push(token);
             }
             _ => {
                 self.accept_failed = false;
@@ -78,10 +78,10 @@ impl Connections {
 
     /// Begins to serve a connection that a listener brought, or hands it to who is to see it first.
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
-        let spare = DESCRIPTORS_OF_PROBES.min(self.limits.descriptor_shares);
-        if !self.descriptors.leaves(socket.as_raw_fd(), spare) {
+        let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.descriptor_shares);
+        if !self.descriptors.leaves_reserve(socket.as_raw_fd(), spare) {
             self.counters.connections_rejected += 1;
-            if self.listeners[token as usize].door.handshakes().is_none() {
+            if self.listeners[token as usize].kind.handshakes().is_none() {
                 Socket::accepted(socket, 0).send_last(TOO_MANY);
             }
             return;
@@ -89,93 +89,95 @@ impl Connections {
         match self
             .listeners
             .get_mut(token as usize)
-            .map(|one| &mut one.door)
+            .map(|listener| &mut listener.kind)
         {
-            Some(Door::Secured(handshakes)) => {
+            Some(ListenerKind::Tls(handshakes)) => {
                 let handoffs = self.handoffs.clone();
                 let receiver = move |socket, session| {
-                    handoffs.push(Handoff::Secured(socket, session));
+                    handoffs.push(Handoff::Tls(socket, session));
                 };
-                handshakes.begin(socket.into(), Box::new(receiver));
+                handshakes.submit(socket.into(), Box::new(receiver));
             }
-            Some(Door::Local(local)) => {
+            Some(ListenerKind::Unix(local)) => {
                 let (core, path) = local.next();
-                core.push(Handoff::Local(socket, path));
+                core.push(Handoff::Unix(socket, path));
             }
-            Some(Door::Plain) | None => {
-                self.begin(ring, Handoff::Plain(socket), now_ms);
+            Some(ListenerKind::Plain) | None => {
+                self.register(ring, Handoff::Plain(socket), now_ms);
             }
         }
     }
 
     /// Serves those that other threads handed over. Answers whether there were any.
     #[cold]
-    pub(super) fn take_arrivals(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
+    pub(super) fn take_handoffs(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let handoffs = self.handoffs.take();
         let any = !handoffs.is_empty();
-        for arrival in handoffs {
+        for handoff in handoffs {
             // Who comes too late finds a closed door.
             if self.closing {
                 continue;
             }
-            if let Some(id) = self.begin(ring, arrival, engine.now_ms()) {
-                self.take_early(ring, id, engine);
+            if let Some(id) = self.register(ring, handoff, engine.now_ms()) {
+                self.process_initial_data(ring, id, engine);
             }
         }
         any
     }
 
     /// Takes what a client sent along with the end of its handshake.
-    fn take_early(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
-        let mut wire = std::mem::take(&mut self.wire);
-        let in_line = self.in_line;
+    fn process_initial_data(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let must_queue = self.must_queue;
         if let Some(connection) = self.get(id) {
-            let (early, has_left) = connection.transport.take_early();
+            let (early, peer_closed) = connection.transport.take_initial_data();
             if !early.is_empty() {
-                connection.receive(&early, id, engine, &mut wire, in_line);
+                connection.receive(&early, id, engine, &mut scratch, must_queue);
             }
-            if has_left {
-                connection.client_left();
+            if peer_closed {
+                connection.on_eof();
             }
         }
-        self.wire = wire;
-        self.look_behind(ring, id, true);
+        self.scratch = scratch;
+        self.after_receive(ring, id, true);
     }
 
     /// Answers what the connection is known by; nothing where it is not kept.
-    fn begin(&mut self, ring: &Ring, arrival: Handoff, now_ms: u64) -> Option<u64> {
-        let (socket, session, path) = match arrival {
+    fn register(&mut self, ring: &Ring, handoff: Handoff, now_ms: u64) -> Option<u64> {
+        let (socket, session, path) = match handoff {
             Handoff::Plain(socket) => (socket, None, None),
-            Handoff::Secured(socket, session) => (socket.into(), Some(session), None),
-            Handoff::Local(socket, path) => (socket, None, Some(path)),
+            Handoff::Tls(socket, session) => (socket.into(), Some(session), None),
+            Handoff::Unix(socket, path) => (socket, None, Some(path)),
         };
         // A rejected client lingers for seconds, but not on the descriptors of HTTP and of TLS handshakes.
         let shares = self.limits.descriptor_shares;
-        let may_linger = self.descriptors.leaves(socket.as_raw_fd(), shares);
+        let may_linger = self.descriptors.leaves_reserve(socket.as_raw_fd(), shares);
         let socket = Socket::accepted(socket, self.limits.keepalive_s);
-        let refusal = if self.limits.protected
+        let rejection = if self.limits.protected
             && self.needs_no_password != Some(false)
             && socket.peer().is_some_and(|peer| !peer.ip().is_loopback())
         {
             Some(self.needs_no_password.map_or(NO_USERS, |_| DENIED))
-        } else if self.count >= PLACES_MAX || !self.everywhere.enter(self.limits.clients_max) {
+        } else if self.count >= CORE_CONNECTIONS_MAX
+            || !self.shared.try_add_client(self.limits.clients_max)
+        {
             Some(TOO_MANY)
         } else {
             None
         };
-        if let Some(text) = refusal {
+        if let Some(text) = rejection {
             self.counters.connections_rejected += 1;
-            if self.turned_away == TURNED_AWAY_MAX || !may_linger {
+            if self.rejected == REJECTED_LINGERING_MAX || !may_linger {
                 if session.is_none() {
                     socket.send_last(text);
                 }
                 return None;
             }
-            self.turned_away += 1;
+            self.rejected += 1;
         } else {
             self.counters.connections_received += 1;
         }
-        let show = |address: Option<SocketAddr>| match (address, &path) {
+        let format_address = |address: Option<SocketAddr>| match (address, &path) {
             (Some(address), _) => address.to_string(),
             // As Redis.
             (None, Some(path)) => format!("{path}:0"),
@@ -183,29 +185,29 @@ impl Connections {
         };
         let mut client = Client::default();
         client.session = Session {
-            id: self.everywhere.next_client(),
+            id: self.shared.next_client_id(),
             protocol: Protocol::Resp2,
-            address: show(socket.peer()),
-            local_address: show(socket.local()),
+            address: format_address(socket.peer()),
+            local_address: format_address(socket.local()),
             is_local: path.is_some(),
             connected_at_ms: now_ms,
             last_active_ms: now_ms,
             ..Session::default()
         };
         let mut connection = Box::new(Connection::new(Transport::new(socket, session), client));
-        if let Some(text) = refusal {
-            (connection.turned_away, connection.is_client) = (true, false);
+        if let Some(text) = rejection {
+            (connection.is_rejected, connection.is_client) = (true, false);
             connection.client.out.extend_from_slice(text);
-            connection.end();
+            connection.close_after_replies();
             // Most clients begin with a request.
-            connection.still_sends = true;
+            connection.may_be_sending = true;
         }
         if connection.is_client {
             let session = &connection.client.session;
             let opened = || ConnectionEvent::Opened(session.id, session.address.clone());
-            self.everywhere.tell(opened);
+            self.shared.notify(opened);
         }
-        let id = self.keep(connection);
+        let id = self.insert(connection);
         if let Some(connection) = self.get(id) {
             connection.transport.receive(ring, id);
         }

@@ -1,6 +1,6 @@
 //! Client connect and disconnect events, for subscribers.
 
-use crate::limits::COMINGS_MAX;
+use crate::limits::CONNECTION_EVENTS_MAX;
 use crate::sync::Mutex;
 
 /// An event of the connection with this `CLIENT ID`.
@@ -16,17 +16,17 @@ pub enum ConnectionEvent {
 pub struct ConnectionEvents(Mutex<(Vec<ConnectionEvent>, u64)>);
 
 impl ConnectionEvents {
-    pub(super) fn add(&self, coming: ConnectionEvent) {
-        let mut seen = self.0.lock();
-        match seen.0.len() < COMINGS_MAX {
-            true => seen.0.push(coming),
-            false => seen.1 += 1,
+    pub(super) fn add(&self, event: ConnectionEvent) {
+        let mut events = self.0.lock();
+        match events.0.len() < CONNECTION_EVENTS_MAX {
+            true => events.0.push(event),
+            false => events.1 += 1,
         }
     }
 
     /// Takes all of it.
     pub fn take(&self) -> (Vec<ConnectionEvent>, u64) {
-        let mut seen = self.0.lock();
-        std::mem::take(&mut *seen)
+        let mut events = self.0.lock();
+        std::mem::take(&mut *events)
     }
 }

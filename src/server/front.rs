@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 use crate::acl::User;
 use crate::client::{Client, ClientView, Clients, Wait};
 use crate::config::{Config, Name};
-use crate::limits::BUFFERS_KEPT_MS;
+use crate::limits::BUFFER_IDLE_MS;
 use crate::metrics::Counters;
 use crate::node::{Engine, Front};
 use crate::rt::{Completion, Ring};
@@ -13,21 +13,21 @@ use crate::session::Role;
 use crate::tls::Settings;
 
 use super::connection::{Connection, Phase};
-use super::connections::{Connections, id_of, place_of};
+use super::connections::{Connections, id_of, index_of};
 use super::limits::Limits;
-use super::listener::Door;
+use super::listener::ListenerKind;
 
 /// Ticks in which every connection is looked after once: a second.
-const TICKS_A_ROUND: usize = 10;
+const TICKS_PER_SWEEP: usize = 10;
 
 impl Clients for Connections {
     #[inline]
     fn client(&mut self, id: u64) -> Option<&mut Client> {
-        let place = self.places.get_mut(place_of(id))?;
-        if u64::from(place.generation) != id >> 24 {
+        let entry = self.entries.get_mut(index_of(id))?;
+        if u64::from(entry.generation) != id >> 24 {
             return None;
         }
-        let connection = place.connection.as_deref_mut()?;
+        let connection = entry.connection.as_deref_mut()?;
         if connection.phase == Phase::Broken {
             return None;
         }
@@ -38,14 +38,14 @@ impl Clients for Connections {
         Some(&mut connection.client)
     }
 
-    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>)) {
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
         for id in self.ids() {
             // The others are gone for their clients: only the kernel still has to let go.
             if let Some(connection) = self.get(id)
-                && matches!(connection.phase, Phase::Open | Phase::Ending)
-                && !connection.turned_away
+                && matches!(connection.phase, Phase::Open | Phase::Draining)
+                && !connection.is_rejected
             {
-                show(ClientView {
+                visit(ClientView {
                     id,
                     session: &connection.client.session,
                     descriptor: connection.transport.descriptor(),
@@ -63,48 +63,48 @@ impl Clients for Connections {
 
     fn kill(&mut self, id: u64) {
         if let Some(connection) = self.get(id) {
-            connection.end();
+            connection.close_after_replies();
             connection.is_killed = true;
             // Nothing more of the data is for who may not have it any longer.
-            (connection.client.feed, connection.client.replica) = (None, None);
-            self.ending.push(id);
+            (connection.client.snapshot, connection.client.replica) = (None, None);
+            self.to_reap.push(id);
             self.mark_dirty(id);
         }
     }
 
-    fn take_left(&mut self) -> Vec<Wait> {
-        std::mem::take(&mut self.left)
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.abandoned_waits)
     }
 
-    fn listener(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
-        let unread = self.limits.unread;
+    fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
+        let output_limits = self.limits.output;
         let connection = self.get(id)?;
         if connection.phase != Phase::Open {
             return None;
         }
-        let limit = unread.of(&connection.client.session);
-        if limit.is_passed(connection.output_bytes() + bytes) {
-            self.overflowed(id);
+        let limit = output_limits.of(&connection.client.session);
+        if limit.is_exceeded(connection.output_bytes() + bytes) {
+            self.abort_for_output_limit(id);
             return None;
         }
         self.client(id)
     }
 
-    fn take_gone(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.gone)
+    fn take_closed(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.closed)
     }
 
-    fn take_default_user(&mut self, user: Option<&User>) {
+    fn set_default_user(&mut self, user: Option<&User>) {
         self.needs_no_password = user.map(User::takes_any);
     }
 
     fn configure(&mut self, config: &Config, names: &[Name]) {
         self.limits = Limits::of(config);
-        if names.iter().any(|name| name.is_of_client_tls()) {
-            let doors = self.listeners.iter().map(|listener| &listener.door);
-            let handshakes = doors.filter_map(Door::handshakes).next();
+        if names.iter().any(|name| name.is_client_tls()) {
+            let kinds = self.listeners.iter().map(|listener| &listener.kind);
+            let handshakes = kinds.filter_map(ListenerKind::handshakes).next();
             if let Some(handshakes) = handshakes {
-                handshakes.follow(Settings::of(config));
+                handshakes.reconfigure(Settings::of(config));
             }
         }
     }
@@ -112,47 +112,47 @@ impl Clients for Connections {
 
 impl Connections {
     /// Idle time, unread replies, buffers of a connection.
-    fn look_after(&mut self, id: u64, now_ms: u64) {
-        let (unread, timeout_ms) = (self.limits.unread, self.limits.timeout_s * 1000);
+    fn check_connection(&mut self, id: u64, now_ms: u64) {
+        let (output_limits, timeout_ms) = (self.limits.output, self.limits.timeout_s * 1000);
         let Some(connection) = self.get(id) else {
             return;
         };
         if connection.phase != Phase::Open {
-            return self.ending.push(id);
+            return self.to_reap.push(id);
         }
-        let silent_ms = connection.silent_ms(now_ms);
+        let idle_ms = connection.idle_ms(now_ms);
         let unread_bytes = connection.output_bytes();
-        let limit = unread.of(&connection.client.session);
-        if limit.is_passed(unread_bytes) {
-            return self.overflowed(id);
+        let limit = output_limits.of(&connection.client.session);
+        if limit.is_exceeded(unread_bytes) {
+            return self.abort_for_output_limit(id);
         }
         if limit.soft_bytes == 0 || unread_bytes as u64 <= limit.soft_bytes {
             connection.over_soft_since_ms = None;
         } else {
             let since_ms = *connection.over_soft_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
-                return self.overflowed(id);
+                return self.abort_for_output_limit(id);
             }
         }
-        if timeout_ms > 0 && silent_ms > timeout_ms {
-            connection.end();
+        if timeout_ms > 0 && idle_ms > timeout_ms {
+            connection.close_after_replies();
             connection.is_killed = true;
-            self.ending.push(id);
-        } else if silent_ms > BUFFERS_KEPT_MS || connection.client.session.role != Role::Requests {
+            self.to_reap.push(id);
+        } else if idle_ms > BUFFER_IDLE_MS || connection.client.session.role != Role::Normal {
             // What listens may be sent nothing for hours, or need them again at once.
-            connection.rest();
+            connection.release_buffers();
             self.mark_dirty(id);
         }
     }
 
     /// Counts what a connection takes now.
     #[inline]
-    pub(super) fn weigh(&mut self, id: u64) {
+    pub(super) fn account_memory(&mut self, id: u64) {
         if let Some(connection) = self.get(id) {
             let bytes = connection.bytes();
             let before = std::mem::replace(&mut connection.counted_bytes, bytes);
             if bytes != before {
-                self.memory.count(before, bytes);
+                self.memory.update(before, bytes);
             }
         }
     }
@@ -173,44 +173,45 @@ impl Front for Connections {
 
     #[inline]
     fn complete(&mut self, ring: &Ring, completion: Completion, engine: &mut Engine) {
-        self.completed(ring, completion, engine);
+        self.on_completion(ring, completion, engine);
     }
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
-        let mut any = self.listen_again(ring);
+        let mut any = self.rearm_receives(ring);
         if self.handoffs.has_any() {
-            any |= self.take_arrivals(ring, engine);
+            any |= self.take_handoffs(ring, engine);
         }
-        any | self.take_waiting(engine) | self.listen_again(ring)
+        any | self.resume_waiting(engine) | self.rearm_receives(ring)
     }
 
     fn has_work(&self) -> bool {
-        !self.ending.is_empty()
-            || !self.deaf.is_empty()
-            || !self.left.is_empty()
-            || !self.gone.is_empty()
-            || self.answered
-            || self.looks_again
+        !self.to_reap.is_empty()
+            || !self.to_rearm.is_empty()
+            || !self.abandoned_waits.is_empty()
+            || !self.closed.is_empty()
+            || self.has_unblocked
+            || self.needs_poll
             || self.handoffs.has_any()
     }
 
     fn flush(&mut self, ring: &Ring, now_ms: u64) {
         let mut dirty = std::mem::take(&mut self.dirty);
-        let unread = self.limits.unread;
+        let output_limits = self.limits.output;
         for &id in &dirty {
             let Some(mut connection) = self.get(id) else {
                 continue;
             };
             connection.dirty = false;
             if connection.client.is_demoted {
-                connection.end();
+                connection.close_after_replies();
             }
-            let goes_on = connection.is_behind && !connection.client.blocking.is_under_way();
-            connection.is_behind &= !goes_on;
-            if connection.is_fed() {
-                connection.take_feed();
-                if !self.fed.contains(&id) {
-                    self.fed.push(id);
+            let is_unblocked =
+                connection.awaits_unblock && !connection.client.blocking.is_in_flight();
+            connection.awaits_unblock &= !is_unblocked;
+            if connection.is_streaming() {
+                connection.pull_stream();
+                if !self.streaming.contains(&id) {
+                    self.streaming.push(id);
                 }
                 let Some(same) = self.get(id) else {
                     continue;
@@ -218,60 +219,63 @@ impl Front for Connections {
                 connection = same;
             }
             if !connection.send(ring, id) {
-                let limit = unread.of(&connection.client.session);
-                if limit.is_passed(connection.output_bytes()) {
+                let limit = output_limits.of(&connection.client.session);
+                if limit.is_exceeded(connection.output_bytes()) {
                     // At once: until the next tick far more could pile up behind what is being sent.
-                    self.overflowed(id);
+                    self.abort_for_output_limit(id);
                 } else if connection.phase != Phase::Open {
-                    self.ending.push(id);
+                    self.to_reap.push(id);
                 }
             }
-            if goes_on {
-                self.take_up(id);
+            if is_unblocked {
+                self.requeue_unblocked(id);
             }
-            self.weigh(id);
+            self.account_memory(id);
         }
         dirty.clear();
         // Whoever was closed just now is looked at once more.
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
         let bytes_max = self.limits.memory_bytes_max;
-        if let Some(bytes) = self.memory.tell(&self.everywhere)
+        if let Some(bytes) = self.memory.publish(&self.shared)
             && bytes_max > 0
             && bytes > bytes_max
         {
             self.evict();
         }
-        if !self.ending.is_empty() {
+        if !self.to_reap.is_empty() {
             self.reap(now_ms);
         }
     }
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
-        for token in std::mem::take(&mut self.unaccepting) {
+        for token in std::mem::take(&mut self.accept_retries) {
             self.accept(ring, token);
         }
-        for id in std::mem::take(&mut self.fed) {
-            if self.get(id).is_some_and(|one| one.is_cut_off()) {
+        for id in std::mem::take(&mut self.streaming) {
+            if self
+                .get(id)
+                .is_some_and(|connection| connection.is_dropped_replica())
+            {
                 self.abort(id);
             }
             self.mark_dirty(id);
         }
         let now_ms = engine.now_ms();
-        let (begin, places) = (self.looked_after, self.places.len());
-        let end = (begin + places / TICKS_A_ROUND + 1).min(places);
-        for place in begin..end {
-            let found = &self.places[place];
-            if found.connection.is_some() {
-                self.look_after(id_of(place, found.generation), now_ms);
+        let (start, len) = (self.check_cursor, self.entries.len());
+        let end = (start + len / TICKS_PER_SWEEP + 1).min(len);
+        for index in start..end {
+            let entry = &self.entries[index];
+            if entry.connection.is_some() {
+                self.check_connection(id_of(index, entry.generation), now_ms);
             }
         }
-        self.looked_after = if end == places { 0 } else { end };
+        self.check_cursor = if end == len { 0 } else { end };
     }
 
-    fn close(&mut self, ring: &Ring, is_patient: bool) {
+    fn close(&mut self, ring: &Ring, is_graceful: bool) {
         // What the kernel has brought by now is seen with the next turn.
-        self.looks_again = !self.closing;
+        self.needs_poll = !self.closing;
         if !self.closing {
             self.closing = true;
             if let Some(service) = &self.service {
@@ -281,13 +285,14 @@ impl Front for Connections {
                 ring.cancel_accept(listener.as_raw_fd(), number as u64);
             }
         }
-        if self.looks_again && is_patient {
+        if self.needs_poll && is_graceful {
             return;
         }
         for id in self.ids() {
-            let ends =
-                |one: &mut Connection| one.phase == Phase::Open && (!is_patient || one.is_done());
-            if self.get(id).is_some_and(ends) {
+            let should_close = |connection: &mut Connection| {
+                connection.phase == Phase::Open && (!is_graceful || connection.is_done())
+            };
+            if self.get(id).is_some_and(should_close) {
                 self.kill(id);
             }
         }

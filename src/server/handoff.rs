@@ -14,18 +14,18 @@ use crate::tls::Session;
 pub enum Handoff {
     /// By a port without TLS.
     Plain(OwnedFd),
-    Secured(TcpStream, Box<Session>),
+    Tls(TcpStream, Box<Session>),
     /// By the Unix socket with this path.
-    Local(OwnedFd, Arc<str>),
+    Unix(OwnedFd, Arc<str>),
 }
 
 /// Connections waiting for their core. Clones share it.
 #[derive(Clone, Default)]
-pub struct HandoffQueue(Arc<Waiting>);
+pub struct HandoffQueue(Arc<QueueInner>);
 
 #[derive(Default)]
-struct Waiting {
-    all: Mutex<Vec<Handoff>>,
+struct QueueInner {
+    queue: Mutex<Vec<Handoff>>,
     has_any: AtomicBool,
     doorbell: OnceLock<Doorbell>,
 }
@@ -39,13 +39,13 @@ impl HandoffQueue {
 
     /// Has the core serve the other end of a socket of this process, from any thread. `name` stands for its
     /// address.
-    pub fn hand_over(&self, socket: OwnedFd, name: &str) {
-        self.push(Handoff::Local(socket, name.into()));
+    pub fn push_unix(&self, socket: OwnedFd, name: &str) {
+        self.push(Handoff::Unix(socket, name.into()));
     }
 
     /// Hands a connection over, from any thread.
-    pub(super) fn push(&self, arrival: Handoff) {
-        self.0.all.lock().push(arrival);
+    pub(super) fn push(&self, handoff: Handoff) {
+        self.0.queue.lock().push(handoff);
         self.0.has_any.store(true, Ordering::Release);
         if let Some(doorbell) = self.0.doorbell.get() {
             doorbell.ring();
@@ -60,6 +60,6 @@ impl HandoffQueue {
     /// Takes all that wait.
     pub(super) fn take(&self) -> Vec<Handoff> {
         self.0.has_any.store(false, Ordering::Release);
-        std::mem::take(&mut *self.0.all.lock())
+        std::mem::take(&mut *self.0.queue.lock())
     }
 }

@@ -15,15 +15,15 @@ pub struct Input {
     front: Vec<u8>,
     /// Bytes of `front` that are done with.
     used: usize,
-    behind: VecDeque<Vec<u8>>,
-    behind_bytes: usize,
+    overflow: VecDeque<Vec<u8>>,
+    overflow_bytes: usize,
 }
 
 impl Input {
     /// Bytes that were not taken.
     #[inline]
     pub fn len(&self) -> usize {
-        self.front.len() - self.used + self.behind_bytes
+        self.front.len() - self.used + self.overflow_bytes
     }
 
     #[inline]
@@ -34,24 +34,24 @@ impl Input {
     /// Bytes of memory.
     #[inline]
     pub fn capacity(&self) -> usize {
-        self.front.capacity() + self.behind.len() * BLOCK_BYTES
+        self.front.capacity() + self.overflow.len() * BLOCK_BYTES
     }
 
     /// Adds what came. Where the connection `waits`, nobody looks at it before it goes on; else it
     /// belongs to the request at the front. O(bytes).
     pub fn push(&mut self, bytes: &[u8], waits: bool) {
-        if self.behind.is_empty() && (!waits || self.front.len() + bytes.len() <= BLOCK_BYTES) {
+        if self.overflow.is_empty() && (!waits || self.front.len() + bytes.len() <= BLOCK_BYTES) {
             return self.front.extend_from_slice(bytes);
         }
-        self.behind_bytes += bytes.len();
-        match self.behind.back_mut() {
+        self.overflow_bytes += bytes.len();
+        match self.overflow.back_mut() {
             Some(block) if block.len() + bytes.len() <= BLOCK_BYTES => {
                 block.extend_from_slice(bytes);
             }
             _ => {
                 let mut block = Vec::with_capacity(BLOCK_BYTES.max(bytes.len()));
                 block.extend_from_slice(bytes);
-                self.behind.push_back(block);
+                self.overflow.push_back(block);
             }
         }
     }
@@ -59,24 +59,24 @@ impl Input {
     /// Makes room at once for the rest of the argument that `decoder` is in the midst of: a large
     /// one would be copied again and again as it grows.
     pub fn reserve_for(&mut self, decoder: &Decoder) {
-        let wanted = decoder.wanted(self.front.len() - self.used);
+        let wanted = decoder.missing_bytes(self.front.len() - self.used);
         if wanted > self.front.capacity() - self.front.len() {
             self.front.reserve_exact(wanted);
         }
     }
 
-    /// Has `take` look at the bytes in one piece, from the request at the front on, until it wants
+    /// Has `process` look at the bytes in one piece, from the request at the front on, until it wants
     /// no more of them or asks for what is not there. It answers how many it is done with, and
     /// whether it goes on.
-    pub fn take(&mut self, mut take: impl FnMut(&[u8]) -> (usize, bool)) {
+    pub fn take(&mut self, mut process: impl FnMut(&[u8]) -> (usize, bool)) {
         loop {
-            let (used, goes_on) = take(&self.front[self.used..]);
+            let (used, wants_more) = process(&self.front[self.used..]);
             self.used += used;
             if self.used == self.front.len() {
                 self.front.clear();
                 self.used = 0;
             }
-            if !goes_on || !self.pull() {
+            if !wants_more || !self.pull() {
                 break;
             }
         }
@@ -89,10 +89,10 @@ impl Input {
 
     /// Brings the next block to the front. False where there is none.
     fn pull(&mut self) -> bool {
-        let Some(block) = self.behind.pop_front() else {
+        let Some(block) = self.overflow.pop_front() else {
             return false;
         };
-        self.behind_bytes -= block.len();
+        self.overflow_bytes -= block.len();
         if self.front.is_empty() {
             self.front = block;
         } else {
@@ -129,30 +129,30 @@ mod tests {
             .map(|at| (at / 7 % 251) as u8)
             .collect();
         for step in [1 << 14, 300_000, BLOCK_BYTES + 1] {
-            let (mut input, mut seen, mut came) = (Input::default(), 0, 0);
+            let (mut input, mut seen, mut received) = (Input::default(), 0, 0);
             let mut round = 0;
             while seen < bytes.len() {
-                let next = (came + step).min(bytes.len());
-                input.push(&bytes[came..next], round % 5 != 0);
-                came = next;
-                assert_eq!(input.len(), came - seen);
-                if round % 3 == 2 || came == bytes.len() {
+                let next = (received + step).min(bytes.len());
+                input.push(&bytes[received..next], round % 5 != 0);
+                received = next;
+                assert_eq!(input.len(), received - seen);
+                if round % 3 == 2 || received == bytes.len() {
                     input.take(|front| {
                         assert!(front == &bytes[seen..seen + front.len()]);
                         // A request that has not come whole is left.
                         let used = front.len() - front.len() % 1000;
-                        let used = if came == bytes.len() {
+                        let used = if received == bytes.len() {
                             front.len()
                         } else {
                             used
                         };
                         seen += used;
-                        (used, round % 2 == 0 || came == bytes.len())
+                        (used, round % 2 == 0 || received == bytes.len())
                     });
                 }
                 round += 1;
             }
-            assert!(input.is_empty() && came == bytes.len());
+            assert!(input.is_empty() && received == bytes.len());
             input.shrink_to(0);
             assert_eq!(input.capacity(), 0);
         }

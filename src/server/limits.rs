@@ -6,18 +6,18 @@ use crate::session::{Role, Session};
 
 /// What a connection may leave unread.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Unread {
-    replies: OutputLimit,
+pub struct OutputBufferLimits {
+    normal: OutputLimit,
     /// Of one that listens to channels.
-    messages: OutputLimit,
+    pubsub: OutputLimit,
 }
 
-impl Unread {
+impl OutputBufferLimits {
     #[inline]
     pub fn of(&self, session: &Session) -> OutputLimit {
         match session.role {
-            Role::Listener => self.messages,
-            Role::Requests | Role::Monitor => self.replies,
+            Role::Subscriber => self.pubsub,
+            Role::Normal | Role::Monitor => self.normal,
             // Its own limit holds for what waits for it, which is not here.
             Role::Replica => OutputLimit::default(),
         }
@@ -34,7 +34,7 @@ pub struct Limits {
     /// Seconds of silence after which a connection is closed; 0 = never.
     pub timeout_s: u64,
     pub keepalive_s: u32,
-    pub unread: Unread,
+    pub output: OutputBufferLimits,
     /// Bytes of requests that may be kept.
     pub query_bytes_max: usize,
     /// Bytes that the connections of all cores may take together; 0 = no bound.
@@ -54,12 +54,12 @@ impl Limits {
             keepalive_s: config
                 .tcp_keepalive()
                 .map_or(0, |keepalive| keepalive.as_secs() as u32),
-            unread: Unread {
-                replies: output.normal,
-                messages: output.pubsub,
+            output: OutputBufferLimits {
+                normal: output.normal,
+                pubsub: output.pubsub,
             },
             query_bytes_max: config.query_bytes_max(),
-            memory_bytes_max: config.clients_bytes_max(memory::there_is()),
+            memory_bytes_max: config.clients_bytes_max(memory::total_bytes()),
             protected: config.protected_mode(),
         }
     }
@@ -72,7 +72,7 @@ impl Default for Limits {
             descriptor_shares: 0,
             timeout_s: 0,
             keepalive_s: 300,
-            unread: Unread::default(),
+            output: OutputBufferLimits::default(),
             query_bytes_max: 1024 * 1024 * 1024,
             memory_bytes_max: 0,
             protected: true,

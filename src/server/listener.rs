@@ -14,35 +14,35 @@ use super::handoff::HandoffQueue;
 /// A socket that listens.
 pub struct Listener {
     socket: OwnedFd,
-    pub(super) door: Door,
+    pub(super) kind: ListenerKind,
 }
 
 /// What becomes of its connections.
-pub(super) enum Door {
+pub(super) enum ListenerKind {
     /// The core that accepts them serves them.
     Plain,
     /// So it does once they have a handshake behind them.
-    Secured(Handshakes),
-    Local(Local),
+    Tls(Handshakes),
+    Unix(UnixAcceptor),
 }
 
-impl Door {
+impl ListenerKind {
     pub fn handshakes(&self) -> Option<&Handshakes> {
         match self {
-            Door::Secured(handshakes) => Some(handshakes),
-            Door::Plain | Door::Local(_) => None,
+            ListenerKind::Tls(handshakes) => Some(handshakes),
+            ListenerKind::Plain | ListenerKind::Unix(_) => None,
         }
     }
 }
 
 /// A Unix socket. The kernel cannot spread its connections among several listeners, so one core accepts for all.
-pub(super) struct Local {
+pub(super) struct UnixAcceptor {
     path: Arc<str>,
     cores: Vec<HandoffQueue>,
     next: usize,
 }
 
-impl Local {
+impl UnixAcceptor {
     /// Whose turn it is to serve a connection, and the socket's path.
     pub fn next(&mut self) -> (&HandoffQueue, Arc<str>) {
         self.next = (self.next + 1) % self.cores.len();
@@ -50,7 +50,7 @@ impl Local {
     }
 }
 
-impl Drop for Local {
+impl Drop for UnixAcceptor {
     fn drop(&mut self) {
         // Somebody may have removed it already.
         let _ = fs::remove_file(Path::new(&*self.path));
@@ -66,23 +66,23 @@ impl Listener {
     pub(super) fn plain(socket: impl Into<OwnedFd>) -> Listener {
         Listener {
             socket: socket.into(),
-            door: Door::Plain,
+            kind: ListenerKind::Plain,
         }
     }
 
-    pub(super) fn secured(socket: impl Into<OwnedFd>, handshakes: Handshakes) -> Listener {
+    pub(super) fn tls(socket: impl Into<OwnedFd>, handshakes: Handshakes) -> Listener {
         Listener {
             socket: socket.into(),
-            door: Door::Secured(handshakes),
+            kind: ListenerKind::Tls(handshakes),
         }
     }
 
     /// `cores` are those that serve clients, at least one.
-    pub(super) fn local(socket: OwnedFd, path: &str, cores: &[HandoffQueue]) -> Listener {
+    pub(super) fn unix(socket: OwnedFd, path: &str, cores: &[HandoffQueue]) -> Listener {
         let (path, cores) = (path.into(), cores.to_vec());
         Listener {
             socket,
-            door: Door::Local(Local {
+            kind: ListenerKind::Unix(UnixAcceptor {
                 path,
                 cores,
                 next: 0,

@@ -16,10 +16,10 @@ use super::listener::Listener;
 pub struct Listening {
     addresses: Vec<SocketAddr>,
     /// Where they encrypt.
-    secured: Vec<SocketAddr>,
+    tls_addresses: Vec<SocketAddr>,
     handshakes: Option<Handshakes>,
     /// The path of a Unix socket, and its permissions.
-    local: Option<(String, Option<u32>)>,
+    unix_socket: Option<(String, Option<u32>)>,
     /// The group that is to own that socket.
     group: Option<u32>,
     backlog: i32,
@@ -31,7 +31,7 @@ impl Listening {
     /// # Errors
     /// What cannot be had, and what to do.
     pub fn of(config: &Config) -> Result<Listening, Fatal> {
-        let at = |port: u16| match port {
+        let resolve = |port: u16| match port {
             0 => Ok(Vec::new()),
             port => resolve_bind(config.bind(), port, socket::probe),
         };
@@ -39,27 +39,27 @@ impl Listening {
             0 => None,
             _ => Some(Handshakes::new(Settings::of(config)).map_err(Fatal::Setup)?),
         };
-        let local = config.unix_socket();
-        let group = local.and(config.unix_socket_group()).map(|name| {
+        let unix_socket = config.unix_socket();
+        let group = unix_socket.and(config.unix_socket_group()).map(|name| {
             socket::group_id(name)
                 .map_err(|error| Fatal::Setup(format!("unixsocketgroup {name}: {error}")))
         });
         Ok(Listening {
             group: group.transpose()?,
-            addresses: at(config.port())?,
-            secured: at(config.tls_port())?,
+            addresses: resolve(config.port())?,
+            tls_addresses: resolve(config.tls_port())?,
             handshakes,
-            local: local.map(|(path, permissions)| (path.to_string(), permissions)),
+            unix_socket: unix_socket.map(|(path, permissions)| (path.to_string(), permissions)),
             backlog: config.tcp_backlog() as i32,
         })
     }
 
     /// One core's listeners: the kernel spreads connections among the cores. The first core that opens has
-    /// the Unix socket, for `all` that serve clients.
+    /// the Unix socket, for `cores` that serve clients.
     ///
     /// # Errors
     /// Which address cannot be had.
-    pub fn open(&self, is_first: bool, all: &[HandoffQueue]) -> Result<Vec<Listener>, Fatal> {
+    pub fn open(&self, is_first: bool, cores: &[HandoffQueue]) -> Result<Vec<Listener>, Fatal> {
         let open = |address: &SocketAddr| {
             socket::listen(*address, self.backlog).map_err(|error| cannot_listen(*address, &error))
         };
@@ -71,18 +71,18 @@ impl Listening {
             let failed =
                 |error| Fatal::Setup(format!("cannot start the TLS handshake thread: {error}"));
             handshakes.start().map_err(failed)?;
-            for address in &self.secured {
-                listeners.push(Listener::secured(open(address)?, handshakes.clone()));
+            for address in &self.tls_addresses {
+                listeners.push(Listener::tls(open(address)?, handshakes.clone()));
             }
         }
-        if let Some((path, permissions)) = &self.local
+        if let Some((path, permissions)) = &self.unix_socket
             && is_first
         {
-            let socket = socket::listen_locally(path, *permissions, self.group, self.backlog);
+            let socket = socket::listen_unix(path, *permissions, self.group, self.backlog);
             let socket = socket.map_err(|error| {
                 Fatal::Setup(format!("cannot listen on unixsocket {path}: {error}"))
             })?;
-            listeners.push(Listener::local(socket, path, all));
+            listeners.push(Listener::unix(socket, path, cores));
         }
         Ok(listeners)
     }
@@ -95,17 +95,17 @@ impl Listening {
 
 impl fmt::Display for Listening {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-        shown.extend(
-            self.secured
+        let mut parts: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        parts.extend(
+            self.tls_addresses
                 .iter()
                 .map(|address| format!("{address} (TLS)")),
         );
-        shown.extend(self.local.iter().map(|(path, _)| path.clone()));
-        if shown.is_empty() {
-            shown.push("no port".into());
+        parts.extend(self.unix_socket.iter().map(|(path, _)| path.clone()));
+        if parts.is_empty() {
+            parts.push("no port".into());
         }
-        f.write_str(&shown.join(", "))
+        f.write_str(&parts.join(", "))
     }
 }
 
@@ -145,8 +145,8 @@ pub(crate) fn resolve_bind(
         }
     }
     if found.is_empty() && !bind.is_empty() {
-        let why = "none of the bind addresses exists on this machine: use one that does";
-        return Err(Fatal::Setup(why.into()));
+        let message = "none of the bind addresses exists on this machine: use one that does";
+        return Err(Fatal::Setup(message.into()));
     }
     Ok(found)
 }

@@ -3,7 +3,7 @@
 //!
 //! A connection (`connection.rs`) is a socket with what is sent and received on it (`transport.rs`), and
 //! the requests in that (`requests.rs`). The connections of a core (`connections.rs`) begin in
-//! `accepting.rs`, some by way of other threads (`handoff.rs`), live in `traffic.rs` and `waiting.rs`, and end in `ending.rs`.
+//! `accepting.rs`, some by way of other threads (`handoff.rs`), live in `traffic.rs` and `waiting.rs`, and end in `closing.rs`.
 //!
 //! Invariants
 //! - Requests are decoded in the buffer that the kernel wrote them to; only what is left of an
@@ -21,11 +21,10 @@
 //! Not done here: what TLS says (`tls/`); HTTP, whose threads make calls (`embed`).
 
 mod accepting;
+mod closing;
 mod connection;
 mod connections;
-mod ending;
 mod events;
-mod everywhere;
 mod front;
 mod handoff;
 mod input;
@@ -34,16 +33,17 @@ mod listener;
 mod listening;
 mod requests;
 mod service;
+mod shared;
 mod traffic;
 mod transport;
 mod waiting;
 
 pub use connections::Connections;
 pub use events::{ConnectionEvent, ConnectionEvents};
-pub use everywhere::Everywhere;
 pub use handoff::HandoffQueue;
 pub use limits::Limits;
 pub use listener::Listener;
 pub use listening::Listening;
 pub(crate) use listening::resolve_bind;
 pub use service::Service;
+pub use shared::SharedClients;

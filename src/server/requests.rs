@@ -3,28 +3,28 @@
 use std::ops::Range;
 
 use crate::client::{Client, Flow};
-use crate::keyspace::AHEAD;
-use crate::limits::{STRANGERS_ARGS_MAX, STRANGERS_BULK_BYTES_MAX};
+use crate::keyspace::PREFETCH_BATCH;
+use crate::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
 use crate::node::{Engine, Resolved};
 use crate::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
 
 /// What a core decodes requests with; one for all its connections.
 #[derive(Default)]
-pub struct Wire {
+pub struct DecodeScratch {
     /// For requests that come whole; a connection has its own for one that does not.
     decoder: Decoder,
     /// Requests decoded and not dispatched.
-    ahead: Vec<Ahead>,
+    pending: Vec<DecodedRequest>,
     /// Their arguments.
     spans: Vec<Span>,
-    /// Words of the inline commands among `ahead`.
+    /// Words of the inline commands among `pending`.
     inline: Vec<u8>,
     /// Bytes of empty requests behind the last one decoded.
     trailing: usize,
 }
 
 /// A request decoded and not dispatched.
-struct Ahead {
+struct DecodedRequest {
     spans: Range<usize>,
     /// Bytes it took, those of empty requests before it included.
     bytes: usize,
@@ -32,7 +32,7 @@ struct Ahead {
     resolved: Resolved,
 }
 
-impl Wire {
+impl DecodeScratch {
     /// Notes bytes of empty requests that no other request stands behind.
     fn finish(&mut self, skipped: usize) {
         self.trailing = skipped;
@@ -41,18 +41,22 @@ impl Wire {
 
 /// What is wrong with a request that is not complete: nobody keeps much for somebody who has not given a
 /// password.
-fn too_much(decoder: &Decoder, client: &Client, engine: &Engine) -> Option<ProtocolError> {
-    let (args, bytes) = decoder.announced();
-    let what = if args > STRANGERS_ARGS_MAX {
+fn check_unauthenticated_limits(
+    decoder: &Decoder,
+    client: &Client,
+    engine: &Engine,
+) -> Option<ProtocolError> {
+    let (args, bytes) = decoder.declared_sizes();
+    let message = if args > UNAUTHENTICATED_ARGS_MAX {
         "unauthenticated multibulk length"
-    } else if bytes > STRANGERS_BULK_BYTES_MAX {
+    } else if bytes > UNAUTHENTICATED_BULK_BYTES_MAX {
         "unauthenticated bulk length"
     } else {
         return None;
     };
     engine
-        .is_stranger(client)
-        .then(|| ProtocolError(what.into()))
+        .is_unauthenticated(client)
+        .then(|| ProtocolError(message.into()))
 }
 
 /// The requests of one connection.
@@ -77,32 +81,32 @@ impl Requests {
     /// replies wait. Answers how many bytes are done with, and whether the next request has to come
     /// again, or the connection is to be closed.
     #[inline]
-    pub fn take(
+    pub fn dispatch(
         &mut self,
         bytes: &[u8],
         client: &mut Client,
         id: u64,
         engine: &mut Engine,
-        wire: &mut Wire,
+        scratch: &mut DecodeScratch,
         output_max: usize,
     ) -> (usize, Flow) {
-        let mut at = 0;
-        while at < bytes.len() {
-            let decoded = self.decode_ahead(&bytes[at..], client, engine, wire);
-            for request in &wire.ahead {
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let decoded = self.decode_ahead(&bytes[offset..], client, engine, scratch);
+            for request in &scratch.pending {
                 engine.prefetch(client, &request.resolved);
             }
-            let mut taken = 0;
-            for request in &wire.ahead {
-                let spans = &wire.spans[request.spans.clone()];
+            let mut consumed = 0;
+            for request in &scratch.pending {
+                let spans = &scratch.spans[request.spans.clone()];
                 let buffer = if request.inline {
-                    &wire.inline[..]
+                    &scratch.inline[..]
                 } else {
-                    &bytes[at + taken..]
+                    &bytes[offset + consumed..]
                 };
                 let args = Args::new(buffer, spans);
                 let flow = if client.out.len() + client.splices.bytes() > output_max
-                    || engine.is_turn_over()
+                    || engine.is_iteration_over()
                 {
                     Flow::Wait
                 } else {
@@ -113,13 +117,13 @@ impl Requests {
                     Flow::Wait => {
                         // Decoding begins again with this request.
                         self.decoder = None;
-                        return (at + taken, Flow::Wait);
+                        return (offset + consumed, Flow::Wait);
                     }
                     Flow::Close => return (bytes.len(), Flow::Close),
                 }
-                taken += request.bytes;
+                consumed += request.bytes;
             }
-            at += taken + wire.trailing;
+            offset += consumed + scratch.trailing;
             match decoded {
                 Ok(true) => {}
                 Ok(false) => break,
@@ -130,7 +134,7 @@ impl Requests {
                 }
             }
         }
-        (at, Flow::Continue)
+        (offset, Flow::Continue)
     }
 
     /// Decodes the next few requests and has their commands found and their memory asked for.
@@ -141,18 +145,18 @@ impl Requests {
         bytes: &[u8],
         client: &Client,
         engine: &Engine,
-        wire: &mut Wire,
+        scratch: &mut DecodeScratch,
     ) -> Result<bool, ProtocolError> {
-        wire.ahead.clear();
-        Span::recycle(&mut wire.spans);
-        wire.inline.clear();
-        let mut own = self.decoder.take();
-        let mut at = 0;
+        scratch.pending.clear();
+        Span::recycle(&mut scratch.spans);
+        scratch.inline.clear();
+        let mut partial = self.decoder.take();
+        let mut offset = 0;
         // Bytes of empty requests (`\r\n`), which count for the one behind them.
         let mut skipped = 0;
-        while wire.ahead.len() < AHEAD && at < bytes.len() {
-            let decoder = own.as_deref_mut().unwrap_or(&mut wire.decoder);
-            let rest = &bytes[at..];
+        while scratch.pending.len() < PREFETCH_BATCH && offset < bytes.len() {
+            let decoder = partial.as_deref_mut().unwrap_or(&mut scratch.decoder);
+            let rest = &bytes[offset..];
             let decoded = decoder.decode(rest).inspect_err(|_| {
                 // It may be the core's own: the next connection begins anew.
                 *decoder = Decoder::default();
@@ -161,49 +165,55 @@ impl Requests {
                 Decoded::Request(used) => (used, false),
                 Decoded::Inline(used) => (used, true),
                 Decoded::Incomplete => {
-                    if let Some(error) = too_much(decoder, client, engine) {
+                    if let Some(error) = check_unauthenticated_limits(decoder, client, engine) {
                         *decoder = Decoder::default();
                         return Err(error);
                     }
-                    let state = own.take();
-                    self.decoder =
-                        Some(state.unwrap_or_else(|| Box::new(std::mem::take(&mut wire.decoder))));
-                    wire.finish(skipped);
+                    let state = partial.take();
+                    self.decoder = Some(
+                        state.unwrap_or_else(|| Box::new(std::mem::take(&mut scratch.decoder))),
+                    );
+                    scratch.finish(skipped);
                     return Ok(false);
                 }
             };
-            at += used;
+            offset += used;
             if decoder.spans().is_empty() {
                 if let Some(replica) = &client.replica {
-                    replica.lives(engine.now_ms());
+                    replica.mark_active(engine.now_ms());
                 }
                 skipped += used;
-                own = None;
+                partial = None;
                 continue;
             }
-            let start = wire.spans.len();
+            let start = scratch.spans.len();
             // Spans count from the start of the request, and an empty one before it belongs to it; those
             // of inline words from the first of the turn's.
-            let shift = if inline { wire.inline.len() } else { skipped };
+            let shift = if inline {
+                scratch.inline.len()
+            } else {
+                skipped
+            };
             let shift = shift as u32;
-            wire.spans
+            scratch
+                .spans
                 .extend(decoder.spans().iter().map(|span| span.shifted(shift)));
-            let spans = start..wire.spans.len();
+            let spans = start..scratch.spans.len();
             let buffer = if inline { decoder.inline() } else { rest };
             let resolved = engine.resolve(client, Args::new(buffer, decoder.spans()));
-            wire.ahead.push(Ahead {
+            scratch.pending.push(DecodedRequest {
                 spans,
                 bytes: used + skipped,
                 inline,
                 resolved,
             });
             if inline {
-                wire.inline.extend_from_slice(decoder.inline());
+                scratch.inline.extend_from_slice(decoder.inline());
             }
             skipped = 0;
-            own = None;
+            partial = None;
         }
-        wire.finish(skipped);
+        scratch.finish(skipped);
         Ok(true)
     }
 }

@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::error::Fatal;
 
 /// How long systemd may take to read a datagram: it is told by a core that has clients to serve.
-const NOTICE_WITHIN: Duration = Duration::from_secs(1);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is told whom. Its pid file goes with it.
 pub struct Service {
@@ -46,8 +46,8 @@ impl Service {
         };
         let systemd = if config.supervised() {
             let connected = notify_socket();
-            let unheard = |error: &io::Error| tracing::warn!("cannot notify systemd: {error}");
-            connected.inspect_err(unheard).ok()
+            let warn = |error: &io::Error| tracing::warn!("cannot notify systemd: {error}");
+            connected.inspect_err(warn).ok()
         } else {
             None
         };
@@ -77,10 +77,10 @@ impl Service {
         if self.steps.fetch_sub(1, Ordering::AcqRel) != 1 {
             return;
         }
-        self.tell("READY=1\nSTATUS=Ready to accept connections\n");
+        self.notify("READY=1\nSTATUS=Ready to accept connections\n");
         let parent = self.parent.lock().ok().and_then(|mut parent| parent.take());
         if let Some(mut parent) = parent {
-            leave_terminal();
+            detach_stdio();
             // It may have been killed meanwhile.
             let _ = parent.write_all(&[0]);
         }
@@ -89,11 +89,11 @@ impl Service {
     /// The node stops.
     pub fn stopping(&self) {
         if !self.stopping.swap(true, Ordering::Relaxed) {
-            self.tell("STOPPING=1\n");
+            self.notify("STOPPING=1\n");
         }
     }
 
-    fn tell(&self, state: &str) {
+    fn notify(&self, state: &str) {
         if let Some(systemd) = &self.systemd
             && let Err(error) = systemd.send(state.as_bytes())
         {
@@ -116,8 +116,8 @@ impl Drop for Service {
 /// The socket on which systemd hears of a service's state (`sd_notify(3)`).
 fn notify_socket() -> io::Result<UnixDatagram> {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else {
-        let why = "NOTIFY_SOCKET is not set; is this process a systemd service?";
-        return Err(io::Error::new(io::ErrorKind::NotFound, why));
+        let message = "NOTIFY_SOCKET is not set; is this process a systemd service?";
+        return Err(io::Error::new(io::ErrorKind::NotFound, message));
     };
     let address = match name.as_encoded_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -125,7 +125,7 @@ fn notify_socket() -> io::Result<UnixDatagram> {
     };
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
-    socket.set_write_timeout(Some(NOTICE_WITHIN))?;
+    socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
     Ok(socket)
 }
 
@@ -134,7 +134,7 @@ fn notify_socket() -> io::Result<UnixDatagram> {
 fn daemonize() -> io::Result<File> {
     let mut ends = [0; 2];
     // SAFETY: pipe2 fills the two descriptors, which are owned at once.
-    let (mut waiting, serving) = unsafe {
+    let (mut reader, writer) = unsafe {
         if libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) < 0 {
             return Err(io::Error::last_os_error());
         }
@@ -146,13 +146,13 @@ fn daemonize() -> io::Result<File> {
         0 => {
             // SAFETY: a plain call; a process that was just forked leads no group, so it succeeds.
             unsafe { libc::setsid() };
-            Ok(serving)
+            Ok(writer)
         }
         child => {
-            drop(serving);
+            drop(writer);
             let mut byte = [0];
             let mut status = 0;
-            if waiting.read_exact(&mut byte).is_err() {
+            if reader.read_exact(&mut byte).is_err() {
                 // SAFETY: the child is our own, and its status is written to a local.
                 unsafe { libc::waitpid(child, &mut status, 0) };
             }
@@ -163,12 +163,12 @@ fn daemonize() -> io::Result<File> {
 }
 
 /// Lets go of the terminal, or of what else the process was started with.
-fn leave_terminal() {
+fn detach_stdio() {
     let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") else {
         return;
     };
-    for standard in 0..=2 {
+    for fd in 0..=2 {
         // SAFETY: plain calls on descriptors that are open; the standard ones belong to nobody.
-        unsafe { libc::dup2(null.as_raw_fd(), standard) };
+        unsafe { libc::dup2(null.as_raw_fd(), fd) };
     }
 }

@@ -11,23 +11,28 @@ use super::connections::Connections;
 impl Connections {
     /// A socket's operation ended, or brought something.
     #[inline]
-    pub(super) fn completed(&mut self, ring: &Ring, completion: Completion, engine: &mut Engine) {
+    pub(super) fn on_completion(
+        &mut self,
+        ring: &Ring,
+        completion: Completion,
+        engine: &mut Engine,
+    ) {
         match completion {
             Completion::Received {
                 token,
                 result,
                 buffer,
                 more,
-            } => self.received(ring, token, result, buffer, more, engine),
-            Completion::Sent { token, result } => self.sent(ring, token, result),
+            } => self.on_receive(ring, token, result, buffer, more, engine),
+            Completion::Sent { token, result } => self.on_send(ring, token, result),
             Completion::Accepted { token, result } => {
-                self.accepted(ring, token, result, engine.now_ms())
+                self.on_accept(ring, token, result, engine.now_ms())
             }
         }
     }
 
     /// Something came, or nothing more will.
-    fn received(
+    fn on_receive(
         &mut self,
         ring: &Ring,
         id: u64,
@@ -38,30 +43,36 @@ impl Connections {
     ) {
         self.counters.socket_reads += 1;
         self.counters.input_bytes += *result.as_ref().unwrap_or(&0) as u64;
-        let mut wire = std::mem::take(&mut self.wire);
-        let in_line = self.in_line;
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let must_queue = self.must_queue;
         if let Some(connection) = self.get(id) {
-            connection.transport.receive_under_way = more;
+            connection.transport.receive_in_flight = more;
             match result {
-                Ok(0) => connection.client_left(),
+                Ok(0) => connection.on_eof(),
                 Ok(length) => {
                     let session = connection.transport.session.take();
                     match (buffer, session) {
                         (Some(buffer), None) => ring.with_bytes(buffer, length, |bytes| {
-                            connection.receive(bytes, id, engine, &mut wire, in_line);
+                            connection.receive(bytes, id, engine, &mut scratch, must_queue);
                         }),
                         (Some(buffer), Some(mut session)) => {
-                            let opened = ring.with_bytes_mut(buffer, length, |bytes| {
-                                session.open(bytes, |content| {
-                                    connection.receive(content, id, engine, &mut wire, in_line);
+                            let decrypted = ring.with_bytes_mut(buffer, length, |bytes| {
+                                session.decrypt(bytes, |plaintext| {
+                                    connection.receive(
+                                        plaintext,
+                                        id,
+                                        engine,
+                                        &mut scratch,
+                                        must_queue,
+                                    );
                                 })
                             });
-                            let has_left = session.has_left();
+                            let peer_closed = session.peer_closed();
                             connection.transport.session = Some(session);
-                            if opened.is_err() {
+                            if decrypted.is_err() {
                                 connection.phase = Phase::Broken;
-                            } else if has_left {
-                                connection.client_left();
+                            } else if peer_closed {
+                                connection.on_eof();
                             }
                         }
                         (None, session) => connection.transport.session = session,
@@ -79,46 +90,46 @@ impl Connections {
         if let Some(buffer) = buffer {
             ring.recycle(buffer);
         }
-        self.wire = wire;
-        self.look_behind(ring, id, more);
+        self.scratch = scratch;
+        self.after_receive(ring, id, more);
     }
 
     /// Sees to a connection that was received from; `more` may come without being asked for.
     #[inline]
-    pub(super) fn look_behind(&mut self, ring: &Ring, id: u64, more: bool) {
+    pub(super) fn after_receive(&mut self, ring: &Ring, id: u64, more: bool) {
         let query_bytes_max = self.limits.query_bytes_max;
         let Some(connection) = self.get(id) else {
             return;
         };
-        let overfed = connection.is_overfed();
-        let too_much = connection.input_bytes() > query_bytes_max;
-        let (is_open, left) = (connection.phase == Phase::Open, connection.left);
+        let should_pause = connection.should_pause_input();
+        let over_limit = connection.input_bytes() > query_bytes_max;
+        let (is_open, peer_closed) = (connection.phase == Phase::Open, connection.peer_closed);
         let waits = connection.waiting;
-        let stands_in_line = std::mem::replace(&mut connection.in_line, waits);
-        if overfed && more {
+        let was_queued = std::mem::replace(&mut connection.is_queued, waits);
+        if should_pause && more {
             ring.cancel_receive(connection.transport.descriptor(), id);
-        } else if !more && !overfed && !left {
-            self.deaf.push(id);
+        } else if !more && !should_pause && !peer_closed {
+            self.to_rearm.push(id);
         }
         if !is_open {
-            self.ending.push(id);
-        } else if waits && !stands_in_line {
+            self.to_reap.push(id);
+        } else if waits && !was_queued {
             self.wait(id);
         }
-        if too_much {
-            self.overfed(id);
+        if over_limit {
+            self.abort_for_query_limit(id);
         }
         self.mark_dirty(id);
     }
 
     /// Receives again where that ended and more may come. Answers whether it does anywhere.
-    pub(super) fn listen_again(&mut self, ring: &Ring) -> bool {
+    pub(super) fn rearm_receives(&mut self, ring: &Ring) -> bool {
         let mut any = false;
-        for id in std::mem::take(&mut self.deaf) {
+        for id in std::mem::take(&mut self.to_rearm) {
             if let Some(connection) = self.get(id)
-                && !connection.transport.receive_under_way
-                && !connection.left
-                && !connection.is_overfed()
+                && !connection.transport.receive_in_flight
+                && !connection.peer_closed
+                && !connection.should_pause_input()
                 && connection.phase != Phase::Broken
             {
                 connection.transport.receive(ring, id);
@@ -129,20 +140,20 @@ impl Connections {
     }
 
     /// A send ended.
-    fn sent(&mut self, ring: &Ring, id: u64, result: io::Result<usize>) {
+    fn on_send(&mut self, ring: &Ring, id: u64, result: io::Result<usize>) {
         self.counters.socket_writes += 1;
         self.counters.output_bytes += *result.as_ref().unwrap_or(&0) as u64;
         let Some(connection) = self.get(id) else {
             return;
         };
-        let goes_on = connection.phase != Phase::Broken;
-        match connection.transport.sent(ring, id, result, goes_on) {
+        let may_continue = connection.phase != Phase::Broken;
+        match connection.transport.on_send(ring, id, result, may_continue) {
             Ok(true) => return,
             Ok(false) => {}
             Err(_) => connection.phase = Phase::Broken,
         }
         if connection.phase != Phase::Open {
-            self.ending.push(id);
+            self.to_reap.push(id);
         }
         self.mark_dirty(id);
     }

@@ -8,13 +8,13 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
 use crate::client::Splices;
-use crate::limits::SEALED_BYTES_MAX;
-use crate::rt::ring::{Gather, Ring};
+use crate::limits::TLS_ENCRYPT_BYTES_MAX;
+use crate::rt::ring::{Ring, VectoredSend};
 use crate::rt::socket::Socket;
 use crate::tls::Session;
 
 /// Capacity that an empty buffer keeps while its connection is in use, in bytes.
-pub const BUFFER_BYTES_KEPT: usize = 256 * 1024;
+pub const BUFFER_BYTES_RETAINED: usize = 256 * 1024;
 
 /// A connection's socket, with what the kernel does on it.
 pub struct Transport {
@@ -22,15 +22,15 @@ pub struct Transport {
     /// Where the connection is encrypted.
     pub session: Option<Box<Session>>,
     /// Replies that are sealed piece by piece, and how much of them was.
-    content: Vec<u8>,
-    sealed: usize,
+    plaintext: Vec<u8>,
+    encrypted: usize,
     /// Bytes handed to the kernel, and how many of them it took.
     sending: Vec<u8>,
     splices: Splices,
-    gather: Option<Box<Gather>>,
+    vectored: Option<Box<VectoredSend>>,
     sent: usize,
-    send_under_way: bool,
-    pub receive_under_way: bool,
+    send_in_flight: bool,
+    pub receive_in_flight: bool,
 }
 
 impl Transport {
@@ -38,14 +38,14 @@ impl Transport {
         Transport {
             socket,
             session,
-            content: Vec::new(),
-            sealed: 0,
+            plaintext: Vec::new(),
+            encrypted: 0,
             sending: Vec::new(),
             splices: Splices::default(),
-            gather: None,
+            vectored: None,
             sent: 0,
-            send_under_way: false,
-            receive_under_way: false,
+            send_in_flight: false,
+            receive_in_flight: false,
         }
     }
 
@@ -55,7 +55,7 @@ impl Transport {
 
     /// Receives until there is nothing more, or it is told to stop.
     pub fn receive(&mut self, ring: &Ring, id: u64) {
-        self.receive_under_way = true;
+        self.receive_in_flight = true;
         ring.receive(self.socket.as_raw_fd(), id);
     }
 
@@ -63,18 +63,18 @@ impl Transport {
     /// may be nothing, or a send is under way.
     #[inline]
     pub fn send(&mut self, ring: &Ring, id: u64, out: &mut Vec<u8>, splices: &mut Splices) -> bool {
-        if self.send_under_way || out.is_empty() {
+        if self.send_in_flight || out.is_empty() {
             return false;
         }
         if self.session.is_some() {
-            self.content.clear();
-            self.content.shrink_to(BUFFER_BYTES_KEPT);
-            std::mem::swap(&mut self.content, out);
-            self.sealed = 0;
-            return self.seal(ring, id);
+            self.plaintext.clear();
+            self.plaintext.shrink_to(BUFFER_BYTES_RETAINED);
+            std::mem::swap(&mut self.plaintext, out);
+            self.encrypted = 0;
+            return self.encrypt_and_send(ring, id);
         }
         self.sending.clear();
-        self.sending.shrink_to(BUFFER_BYTES_KEPT);
+        self.sending.shrink_to(BUFFER_BYTES_RETAINED);
         std::mem::swap(&mut self.sending, out);
         if !splices.is_empty() {
             std::mem::swap(&mut self.splices, splices);
@@ -85,18 +85,18 @@ impl Transport {
     }
 
     /// Seals the next piece of what is to be sent, and sends it. Answers whether there was one.
-    fn seal(&mut self, ring: &Ring, id: u64) -> bool {
-        let end = (self.sealed + SEALED_BYTES_MAX).min(self.content.len());
-        let Some(session) = self.session.as_mut().filter(|_| self.sealed < end) else {
+    fn encrypt_and_send(&mut self, ring: &Ring, id: u64) -> bool {
+        let end = (self.encrypted + TLS_ENCRYPT_BYTES_MAX).min(self.plaintext.len());
+        let Some(session) = self.session.as_mut().filter(|_| self.encrypted < end) else {
             return false;
         };
         self.sending.clear();
-        self.sending.shrink_to(BUFFER_BYTES_KEPT);
-        let piece = &self.content[self.sealed..end];
-        (self.sealed, self.sent) = (end, 0);
-        if session.seal(piece, &mut self.sending).is_err() {
+        self.sending.shrink_to(BUFFER_BYTES_RETAINED);
+        let piece = &self.plaintext[self.encrypted..end];
+        (self.encrypted, self.sent) = (end, 0);
+        if session.encrypt(piece, &mut self.sending).is_err() {
             // The connection has come to its end: the receive that is under way will say so.
-            (self.sealed, self.sending) = (self.content.len(), Vec::new());
+            (self.encrypted, self.sending) = (self.plaintext.len(), Vec::new());
             self.socket.shutdown();
             return false;
         }
@@ -105,48 +105,49 @@ impl Transport {
     }
 
     fn send_rest(&mut self, ring: &Ring, id: u64) {
-        self.send_under_way = true;
+        self.send_in_flight = true;
         if !self.splices.is_empty() {
             let slices = self.splices.slices(&self.sending, self.sent);
-            let gather = self.gather.get_or_insert_default();
-            // SAFETY: as below, for `splices` and `gather` too.
-            return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, gather, id) };
+            let vectored = self.vectored.get_or_insert_default();
+            // SAFETY: as below, for `splices` and `vectored` too.
+            return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, vectored, id) };
         }
         // SAFETY: `sending` is not touched while a send is under way, and the connection, boxed, is
         // kept until its completion was seen.
         unsafe { ring.send(self.socket.as_raw_fd(), &self.sending[self.sent..], id) };
     }
 
-    /// A send ended. Where it left something, that is sent, if the connection `goes_on`. Answers
+    /// A send ended. Where it left something, that is sent, if the connection `may_continue`. Answers
     /// whether a send is under way.
     ///
     /// # Errors
     /// Nothing more can be sent.
-    pub fn sent(
+    pub fn on_send(
         &mut self,
         ring: &Ring,
         id: u64,
         result: io::Result<usize>,
-        goes_on: bool,
+        may_continue: bool,
     ) -> io::Result<bool> {
-        self.send_under_way = false;
+        self.send_in_flight = false;
         self.sent += result?;
         if !self.splices.is_empty() && self.sent == self.sending.len() + self.splices.bytes() {
             // The values may have been deleted meanwhile.
             self.splices.clear();
             self.sent = self.sending.len();
         }
-        if self.sent < self.sending.len() + self.splices.bytes() && goes_on {
+        if self.sent < self.sending.len() + self.splices.bytes() && may_continue {
             self.send_rest(ring, id);
-        } else if goes_on {
-            self.seal(ring, id);
+        } else if may_continue {
+            self.encrypt_and_send(ring, id);
         }
-        Ok(self.send_under_way)
+        Ok(self.send_in_flight)
     }
 
     /// Bytes that the client has not taken.
     pub fn unsent_bytes(&self) -> usize {
-        self.sending.len() + self.splices.bytes() - self.sent + self.content.len() - self.sealed
+        self.sending.len() + self.splices.bytes() - self.sent + self.plaintext.len()
+            - self.encrypted
     }
 
     /// Bytes that its buffer takes.
@@ -155,38 +156,40 @@ impl Transport {
             .session
             .as_ref()
             .map_or(0, |session| session.capacity());
-        self.sending.capacity() + self.splices.bytes() + self.content.capacity() + session
+        self.sending.capacity() + self.splices.bytes() + self.plaintext.capacity() + session
     }
 
     pub fn is_sending(&self) -> bool {
-        self.send_under_way
+        self.send_in_flight
     }
 
     /// Gives back the buffer of a connection that is silent.
-    pub fn rest(&mut self) {
-        if !self.send_under_way {
+    pub fn release_buffers(&mut self) {
+        if !self.send_in_flight {
             (self.sending, self.sent) = (Vec::new(), 0);
-            (self.content, self.sealed) = (Vec::new(), 0);
-            (self.splices, self.gather) = Default::default();
+            (self.plaintext, self.encrypted) = (Vec::new(), 0);
+            (self.splices, self.vectored) = Default::default();
         }
     }
 
     /// What the client sent along with the end of its handshake, and whether it sends nothing more. Once.
-    pub fn take_early(&mut self) -> (Vec<u8>, bool) {
+    pub fn take_initial_data(&mut self) -> (Vec<u8>, bool) {
         let session = self.session.as_mut();
-        session.map_or_else(Default::default, |one| (one.take_early(), one.has_left()))
+        session.map_or_else(Default::default, |tls| {
+            (tls.take_initial_data(), tls.peer_closed())
+        })
     }
 
     /// Says by TLS, where that is there, that all was sent.
-    pub fn say_farewell(&mut self) {
+    pub fn send_close_notify(&mut self) {
         if let Some(session) = &mut self.session {
-            self.socket.send_last(&session.farewell());
+            self.socket.send_last(&session.close_notify());
         }
     }
 
     /// Whether the kernel holds nothing of it.
-    pub fn is_free(&self) -> bool {
-        !self.send_under_way && !self.receive_under_way
+    pub fn is_idle(&self) -> bool {
+        !self.send_in_flight && !self.receive_in_flight
     }
 }
 
@@ -194,9 +197,9 @@ impl Drop for Transport {
     /// A buffer that the kernel may still read from outlives the connection. Only a core that
     /// ends by a defect gets here so.
     fn drop(&mut self) {
-        if self.send_under_way {
+        if self.send_in_flight {
             std::mem::forget(std::mem::take(&mut self.sending));
-            std::mem::forget((std::mem::take(&mut self.splices), self.gather.take()));
+            std::mem::forget((std::mem::take(&mut self.splices), self.vectored.take()));
         }
     }
 }

@@ -12,8 +12,8 @@ impl Connections {
     pub(super) fn wait(&mut self, id: u64) {
         match self.get(id) {
             Some(connection) if connection.client.is_postponed => self.postponed.push(id),
-            Some(connection) if connection.client.blocking.is_under_way() => {
-                connection.is_behind = true
+            Some(connection) if connection.client.blocking.is_in_flight() => {
+                connection.awaits_unblock = true
             }
             _ => self.waiting.push(id),
         }
@@ -21,60 +21,60 @@ impl Connections {
 
     /// The command was answered that the next request of a connection waited for.
     #[cold]
-    pub(super) fn take_up(&mut self, id: u64) {
+    pub(super) fn requeue_unblocked(&mut self, id: u64) {
         self.waiting.push(id);
-        self.answered = true;
+        self.has_unblocked = true;
     }
 
     /// Takes the requests of those who wait, in their order. Answers whether any went on, or will
     /// with the next turn.
-    pub(super) fn take_waiting(&mut self, engine: &mut Engine) -> bool {
-        self.end_postponement(engine);
-        self.answered = false;
+    pub(super) fn resume_waiting(&mut self, engine: &mut Engine) -> bool {
+        self.requeue_postponed(engine);
+        self.has_unblocked = false;
         if self.waiting.is_empty() {
-            self.in_line = false;
+            self.must_queue = false;
             return false;
         }
         let mut any = false;
-        let mut wire = std::mem::take(&mut self.wire);
+        let mut scratch = std::mem::take(&mut self.scratch);
         // Who got on and still waits stands behind those who did not.
-        let (mut got_on, waiting) = (Vec::new(), std::mem::take(&mut self.waiting));
+        let (mut progressed, waiting) = (Vec::new(), std::mem::take(&mut self.waiting));
         for id in waiting {
             let Some(connection) = self.get(id) else {
                 continue;
             };
-            if engine.is_turn_over() {
+            if engine.is_iteration_over() {
                 self.waiting.push(id);
                 continue;
             }
             let before = connection.input_bytes();
-            connection.resume(id, engine, &mut wire);
-            let has_got_on = connection.input_bytes() != before;
+            connection.resume(id, engine, &mut scratch);
+            let has_progressed = connection.input_bytes() != before;
             let (waits, phase) = (connection.waiting, connection.phase);
             let client = &connection.client;
-            let is_blocked = client.is_postponed || client.blocking.is_under_way();
-            connection.in_line = waits;
-            if !connection.transport.receive_under_way {
-                self.deaf.push(id);
+            let is_blocked = client.is_postponed || client.blocking.is_in_flight();
+            connection.is_queued = waits;
+            if !connection.transport.receive_in_flight {
+                self.to_rearm.push(id);
             }
             if phase != Phase::Open {
-                self.ending.push(id);
-            } else if waits && has_got_on && !is_blocked {
-                got_on.push(id);
+                self.to_reap.push(id);
+            } else if waits && has_progressed && !is_blocked {
+                progressed.push(id);
             } else if waits {
                 self.wait(id);
             }
-            any |= has_got_on;
+            any |= has_progressed;
             self.mark_dirty(id);
         }
-        self.waiting.append(&mut got_on);
-        self.in_line = engine.is_turn_over() && !self.waiting.is_empty();
-        self.wire = wire;
-        any | self.in_line
+        self.waiting.append(&mut progressed);
+        self.must_queue = engine.is_iteration_over() && !self.waiting.is_empty();
+        self.scratch = scratch;
+        any | self.must_queue
     }
 
     /// Once the pause is over, what it held back comes next.
-    fn end_postponement(&mut self, engine: &Engine) {
+    fn requeue_postponed(&mut self, engine: &Engine) {
         if engine.is_paused() {
             return;
         }

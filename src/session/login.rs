@@ -8,11 +8,11 @@ use crate::acl::{DEFAULT, User};
 #[derive(Debug, Clone, Default)]
 pub struct Login {
     /// Its user may do everything: no request is looked at.
-    is_free: bool,
+    is_unrestricted: bool,
     /// It is this process' own: nobody's rules bind it.
-    is_own: bool,
+    is_internal: bool,
     /// It has given a password, or needed none when it came.
-    is_known: bool,
+    is_authenticated: bool,
     /// Since when it is its user, Unix ms on the leader's clock.
     since_ms: u64,
     /// `None` before its first request.
@@ -21,18 +21,18 @@ pub struct Login {
 
 impl Login {
     /// That of the process' own calls.
-    pub fn own() -> Login {
+    pub fn internal() -> Login {
         Login {
-            is_free: true,
-            is_own: true,
+            is_unrestricted: true,
+            is_internal: true,
             ..Login::default()
         }
     }
 
     /// Whether its requests are let in without a look.
     #[inline]
-    pub fn is_free(&self) -> bool {
-        self.is_free
+    pub fn is_unrestricted(&self) -> bool {
+        self.is_unrestricted
     }
 
     /// Its user, once it has asked for something.
@@ -45,44 +45,44 @@ impl Login {
     pub fn name(&self) -> Option<&[u8]> {
         match &self.user {
             Some(user) => Some(user.name()),
-            None => (!self.is_own).then_some(DEFAULT),
+            None => (!self.is_internal).then_some(DEFAULT),
         }
     }
 
     /// It asks for something for the first time: it is the default user, who may have to say a password.
-    pub fn begin(&mut self, default: &Arc<User>, now_ms: u64) {
-        (self.is_known, self.since_ms) = (default.is_open(), now_ms);
-        self.follow(default.clone());
+    pub fn start_as_default(&mut self, default: &Arc<User>, now_ms: u64) {
+        (self.is_authenticated, self.since_ms) = (default.is_open(), now_ms);
+        self.update_user(default.clone());
     }
 
     /// It has given the password of this user.
-    pub fn enter(&mut self, user: Arc<User>, now_ms: u64) {
-        (self.is_known, self.since_ms) = (true, now_ms);
-        self.follow(user);
+    pub fn log_in(&mut self, user: Arc<User>, now_ms: u64) {
+        (self.is_authenticated, self.since_ms) = (true, now_ms);
+        self.update_user(user);
     }
 
     /// Whether its user's rules became these before it was let in by older ones: its node has heard of them
     /// late.
-    pub fn came_by_older_rules(&self, user: &User) -> bool {
+    pub fn used_stale_rules(&self, user: &User) -> bool {
         let before = self.user.as_ref().map(|user| user.changed_ms());
         before != Some(user.changed_ms()) && user.changed_ms() < self.since_ms
     }
 
     /// The rules of its user are these from now on.
-    pub fn follow(&mut self, user: Arc<User>) {
-        self.is_free = !self.is_stranger(&user) && user.is_unrestricted();
+    pub fn update_user(&mut self, user: Arc<User>) {
+        self.is_unrestricted = !self.needs_auth(&user) && user.is_unrestricted();
         self.user = Some(user);
     }
 
     /// Whether it has to give a password before anything else, where it is this user.
-    pub fn is_stranger(&self, user: &User) -> bool {
-        !self.is_known && !user.is_open()
+    pub fn needs_auth(&self, user: &User) -> bool {
+        !self.is_authenticated && !user.is_open()
     }
 
     /// Back to what it was when the connection was made.
     pub fn reset(&mut self) {
-        *self = match self.is_own {
-            true => Login::own(),
+        *self = match self.is_internal {
+            true => Login::internal(),
             false => Login::default(),
         };
     }
@@ -91,43 +91,43 @@ impl Login {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::{CommandSet, Named, Reading, Users};
+    use crate::acl::{CommandSet, RuleOptions, RuleTarget, Users};
 
-    const READING: Reading = Reading {
-        names: |_| Ok(Named::Commands(CommandSet::NONE)),
+    const OPTIONS: RuleOptions = RuleOptions {
+        names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
         all_channels: false,
         keeps_unknown: true,
     };
 
     #[test]
-    fn only_who_may_do_everything_is_free() {
+    fn only_an_authenticated_unrestricted_user_skips_acl_checks() {
         let open = Users::default().default_user().clone();
         let mut locked = User::clone(&open);
-        locked.apply(b">s3cret", &READING).unwrap();
+        locked.apply(b">s3cret", &OPTIONS).unwrap();
         let locked = Arc::new(locked);
         let mut login = Login::default();
-        assert!(!login.is_free() && login.name() == Some(DEFAULT));
-        login.begin(&open, 5);
-        assert!(login.is_free());
+        assert!(!login.is_unrestricted() && login.name() == Some(DEFAULT));
+        login.start_as_default(&open, 5);
+        assert!(login.is_unrestricted());
         // Whoever is there when a password is set stays, as in Redis.
-        login.follow(locked.clone());
-        assert!(login.is_free());
+        login.update_user(locked.clone());
+        assert!(login.is_unrestricted());
         login.reset();
-        login.begin(&locked, 5);
-        assert!(!login.is_free() && login.is_stranger(&locked));
-        login.follow(open.clone());
-        assert!(login.is_free());
-        login.follow(locked.clone());
-        assert!(!login.is_free());
-        login.enter(locked.clone(), 5);
-        assert!(login.is_free());
+        login.start_as_default(&locked, 5);
+        assert!(!login.is_unrestricted() && login.needs_auth(&locked));
+        login.update_user(open.clone());
+        assert!(login.is_unrestricted());
+        login.update_user(locked.clone());
+        assert!(!login.is_unrestricted());
+        login.log_in(locked.clone(), 5);
+        assert!(login.is_unrestricted());
         let alice = |changed_ms| User::new(b"alice", 1, false).changed_at(changed_ms);
-        login.enter(alice(1).into(), 5);
-        assert!(!login.is_free() && login.name() == Some(b"alice"));
-        let older = [1, 2, 5, 6].map(|changed_ms| login.came_by_older_rules(&alice(changed_ms)));
+        login.log_in(alice(1).into(), 5);
+        assert!(!login.is_unrestricted() && login.name() == Some(b"alice"));
+        let older = [1, 2, 5, 6].map(|changed_ms| login.used_stale_rules(&alice(changed_ms)));
         assert_eq!(older, [false, true, false, false]);
-        let mut own = Login::own();
-        own.reset();
-        assert!(own.is_free() && own.name().is_none());
+        let mut internal = Login::internal();
+        internal.reset();
+        assert!(internal.is_unrestricted() && internal.name().is_none());
     }
 }

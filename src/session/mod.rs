@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use crate::resp::Protocol;
 
 pub use login::Login;
-pub use tracking::{Redirect, Sought, Tracking, TrackingMode};
+pub use tracking::{Redirect, RedirectLookup, Tracking, TrackingMode};
 
 /// What is kept of a connection between its commands.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ pub struct Session {
     /// Level of reads where it differs from the server's.
     pub consistency: Option<crate::config::Consistency>,
     pub role: Role,
-    pub listening: Listening,
+    pub subscriptions: SubscriptionUsage,
     pub tracking: Tracking,
     pub replication: Replication,
 }
@@ -55,7 +55,7 @@ pub struct Session {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Replication {
     /// It takes data whose length is known in the end.
-    pub takes_mark: bool,
+    pub supports_eof_mark: bool,
     /// It is a replica that wants to follow, and serves at this port.
     pub port: Option<u16>,
     /// The RDB version of the Valkey release that it has announced.
@@ -78,9 +78,9 @@ pub const TOOL_NAME: &str = "quorate-tool";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
     #[default]
-    Requests,
+    Normal,
     /// It listens to channels. Where it speaks RESP2 it can do little besides.
-    Listener,
+    Subscriber,
     /// It is shown what others ask (`MONITOR`).
     Monitor,
     /// It is sent all data and then every change. What it says is not answered.
@@ -89,7 +89,7 @@ pub enum Role {
 
 /// How much a connection listens to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Listening {
+pub struct SubscriptionUsage {
     pub channels: usize,
     pub patterns: usize,
     pub shard_channels: usize,
@@ -131,24 +131,24 @@ pub struct Transaction {
     /// Some may take more memory.
     pub grows: bool,
     /// Whether one of them is the node's or the connection's own, and not on keys.
-    pub has_own: bool,
+    pub has_session_commands: bool,
     /// That of the queued commands on keys.
     pub placement: crate::slot::Placement,
-    pub progress: Progress,
+    pub progress: ExecPhase,
 }
 
 /// How far a transaction is. One without own commands is gone once EXEC has come.
 #[derive(Debug, Default)]
-pub enum Progress {
+pub enum ExecPhase {
     #[default]
     Queueing,
     /// EXEC has come; its commands on keys are under way.
-    Keys,
+    KeysInFlight,
     /// This is the encoded reply to them.
-    Answered(Vec<u8>),
+    KeysReplied(Vec<u8>),
     /// The queue's own commands are being carried out, the replies of the others put between theirs:
     /// these are left, from this byte on.
-    Own(Vec<u8>, usize),
+    SessionCommands(Vec<u8>, usize),
 }
 
 impl Session {
@@ -163,8 +163,8 @@ impl Session {
         self.unwatch();
         self.durability = None;
         self.consistency = None;
-        self.role = Role::Requests;
-        self.listening = Listening::default();
+        self.role = Role::Normal;
+        self.subscriptions = SubscriptionUsage::default();
         self.tracking = Tracking::default();
         self.replication = Replication::default();
     }
@@ -173,7 +173,7 @@ impl Session {
     /// exception.
     #[inline]
     pub fn is_plain(&self) -> bool {
-        self.role as u8 | u8::from(self.tracking.excepts_next()) == 0
+        self.role as u8 | u8::from(self.tracking.has_override()) == 0
     }
 
     pub fn is_tool(&self) -> bool {
@@ -183,20 +183,20 @@ impl Session {
     /// Whether the next reply is that to a transaction's commands on keys.
     pub fn awaits_keys(&self) -> bool {
         let progress = self.transaction.as_ref().map(|one| &one.progress);
-        matches!(progress, Some(Progress::Keys))
+        matches!(progress, Some(ExecPhase::KeysInFlight))
     }
 
     /// Takes that reply.
-    pub fn keys_answered(&mut self, reply: Vec<u8>) {
+    pub fn set_keys_reply(&mut self, reply: Vec<u8>) {
         if let Some(transaction) = &mut self.transaction {
-            transaction.progress = Progress::Answered(reply);
+            transaction.progress = ExecPhase::KeysReplied(reply);
         }
     }
 
     /// Whether EXEC has come and is being carried out.
     pub fn is_executing(&self) -> bool {
         let progress = self.transaction.as_ref().map(|one| &one.progress);
-        progress.is_some_and(|progress| !matches!(progress, Progress::Queueing))
+        progress.is_some_and(|progress| !matches!(progress, ExecPhase::Queueing))
     }
 
     /// Watches nothing any more. Answers what it watched.
@@ -213,7 +213,7 @@ impl Watched {
     }
 }
 
-impl Listening {
+impl SubscriptionUsage {
     /// Bytes that one name takes besides its own: its places in the tables of its core.
     const NAME_BYTES: usize = 160;
 
@@ -223,6 +223,6 @@ impl Listening {
 
     /// What listening to `name` takes.
     pub fn bytes_of(name: &[u8]) -> usize {
-        Listening::NAME_BYTES + name.len()
+        SubscriptionUsage::NAME_BYTES + name.len()
     }
 }

@@ -9,11 +9,11 @@ pub enum TrackingMode {
     /// Those that it has read.
     Reads,
     /// Those that it has read behind `CLIENT CACHING YES` (`OPTIN`).
-    Chosen,
+    OptIn,
     /// Those that it has read, but for what stands behind `CLIENT CACHING NO` (`OPTOUT`).
-    NotRefused,
+    OptOut,
     /// Those that begin as it has said, read or not (`BCAST`).
-    Prefixes,
+    Broadcast,
 }
 
 /// Who is told in a connection's stead (`REDIRECT`).
@@ -28,10 +28,10 @@ pub struct Redirect {
 
 /// A connection that another one names: all cores are asked for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sought {
+pub enum RedirectLookup {
     /// Not every core has answered.
     Pending,
-    NotThere,
+    NotFound,
     Found(Redirect),
 }
 
@@ -40,14 +40,14 @@ pub enum Sought {
 pub struct Tracking {
     mode: TrackingMode,
     /// The next command, or transaction, is an exception (`CLIENT CACHING`).
-    excepts_next: bool,
+    has_override: bool,
     /// What is read now is remembered for it.
-    remembers: bool,
+    tracks_reads: bool,
     /// It is not told of what it changes itself (`NOLOOP`).
-    pub spares_own: bool,
+    pub no_loop: bool,
     pub redirect: Option<Redirect>,
     /// What became of the search for the one that its next `CLIENT TRACKING` names.
-    pub sought: Option<Sought>,
+    pub redirect_lookup: Option<RedirectLookup>,
     /// A message could not be redirected: nobody was there.
     pub is_broken: bool,
     /// What its prefixes take, about.
@@ -55,14 +55,14 @@ pub struct Tracking {
 }
 
 impl Tracking {
-    pub fn new(mode: TrackingMode, spares_own: bool, redirect: Option<Redirect>) -> Tracking {
+    pub fn new(mode: TrackingMode, no_loop: bool, redirect: Option<Redirect>) -> Tracking {
         let mut tracking = Tracking {
             mode,
-            spares_own,
+            no_loop,
             redirect,
             ..Tracking::default()
         };
-        tracking.except_next(false);
+        tracking.set_override(false);
         tracking
     }
 
@@ -85,24 +85,24 @@ impl Tracking {
 
     /// Whether what the connection reads now is to be remembered for it.
     #[inline]
-    pub fn remembers(&self) -> bool {
-        self.remembers
+    pub fn tracks_reads(&self) -> bool {
+        self.tracks_reads
     }
 
     /// Whether the next command is an exception.
     #[inline]
-    pub fn excepts_next(&self) -> bool {
-        self.excepts_next
+    pub fn has_override(&self) -> bool {
+        self.has_override
     }
 
     /// The next command is an exception, or is none.
-    pub fn except_next(&mut self, excepts: bool) {
-        self.excepts_next = excepts;
-        self.remembers = match self.mode {
-            TrackingMode::Off | TrackingMode::Prefixes => false,
+    pub fn set_override(&mut self, has_override: bool) {
+        self.has_override = has_override;
+        self.tracks_reads = match self.mode {
+            TrackingMode::Off | TrackingMode::Broadcast => false,
             TrackingMode::Reads => true,
-            TrackingMode::Chosen => excepts,
-            TrackingMode::NotRefused => !excepts,
+            TrackingMode::OptIn => has_override,
+            TrackingMode::OptOut => !has_override,
         };
     }
 }

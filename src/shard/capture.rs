@@ -2,18 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use crate::checkpoint::{Feeder, Refused};
+use crate::checkpoint::{ChunkSink, PutError};
 use crate::keyspace::Slice;
 use crate::limits::CAPTURE_EARLY_BYTES;
 use crate::slot::slots_of;
-use crate::value::chunk::{self, Kept};
+use crate::value::chunk::{self, InheritedRange};
 use crate::version::Version;
 
 use super::delivery::Delivery;
 use super::worker::Shard;
 
 /// Of a shard's time, what slices may take beside requests: one part in this many.
-const SHARE: u32 = 4;
+const TIME_SHARE: u32 = 4;
 
 /// How much of the time that a shard was held counts towards its capture's share afterwards.
 const CATCH_UP_MAX: Duration = Duration::from_millis(8);
@@ -23,40 +23,40 @@ const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
 
 /// A capture under way.
 pub struct Capture {
-    feeder: Feeder,
+    sink: ChunkSink,
     /// A slice that found no room.
     pending: Option<Vec<u8>>,
-    walked: bool,
+    scan_done: bool,
     /// Not before this the next slice.
     next: Instant,
 }
 
 /// What a turn of the capture came to.
-pub enum Captured {
+pub enum CaptureStep {
     /// Nothing is being captured, or it is not its turn yet.
-    Nothing,
+    Idle,
     /// A slice was written.
     Slice,
     /// There is no room for so many bytes: go on when the feeder has it.
-    Full(Feeder, usize),
+    Full(ChunkSink, usize),
     /// The shard's part is complete, or the checkpoint failed.
     End(Result<(), String>),
 }
 
 impl Shard {
     /// Begins to capture the present state. False while keys are lent: they are part of it.
-    pub(super) fn begin_capture(&mut self, delivery: &Delivery) -> bool {
+    pub(super) fn start_capture(&mut self, delivery: &Delivery) -> bool {
         if !self.lent.is_empty() {
             return false;
         }
-        if let (Some(feeder), None) = (&delivery.capture, &self.capture) {
-            let since_version = feeder.since().map(|index| Version::last_of(index).0);
+        if let (Some(sink), None) = (&delivery.capture, &self.capture) {
+            let since_version = sink.since().map(|index| Version::last_of(index).0);
             let upto_version = Version::last_of(delivery.index).0;
-            let databases = self.keyspace.begin_capture(since_version, upto_version);
+            let databases = self.keyspace.start_capture(since_version, upto_version);
             self.capture = Some(Capture {
-                feeder: feeder.clone(),
+                sink: sink.clone(),
                 pending: self.first_chunk(databases),
-                walked: false,
+                scan_done: false,
                 next: Instant::now(),
             });
         }
@@ -67,18 +67,18 @@ impl Shard {
     /// database n) the checkpoint before still counts.
     pub(super) fn first_chunk(&self, databases: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
-        chunk::begin_chunk(&mut chunk);
+        chunk::start_chunk(&mut chunk);
         if self.id == 0 {
             chunk::put_catalog(&mut chunk, self.catalog().image());
         }
         if databases != 0 {
             for slots in slots_of(self.id, self.shards) {
-                let kept = Kept {
+                let kept = InheritedRange {
                     databases,
                     slot_first: slots.start,
                     slot_end: slots.end,
                 };
-                chunk::put_kept(&mut chunk, kept);
+                chunk::put_inherited(&mut chunk, kept);
             }
         }
         (chunk.len() > 1).then_some(chunk)
@@ -87,12 +87,12 @@ impl Shard {
     /// The shard has taken in its part of a checkpoint of everything up to the log's entry `index`: the
     /// next checkpoint can be a layer on that one.
     pub fn loaded(&mut self, index: u64) {
-        self.keyspace.loaded(Version::last_of(index).0);
+        self.keyspace.mark_loaded(Version::last_of(index).0);
         self.advance_applied(index);
     }
 
     /// Whether deliveries must wait until old images were written out.
-    pub(super) fn is_capture_behind(&self) -> bool {
+    pub(super) fn is_capture_lagging(&self) -> bool {
         self.capture.is_some() && self.keyspace.capture_early_bytes() > CAPTURE_EARLY_BYTES
     }
 
@@ -114,73 +114,74 @@ impl Shard {
     }
 
     /// Writes the slices that were due while the shard was held. The next command may hold it again before the core
-    /// gets to [`Shard::capture_turn`], so a stream of such commands would starve the checkpoint.
+    /// gets to [`Shard::capture_step`], so a stream of such commands would starve the checkpoint.
     pub(super) fn catch_up_capture(&mut self) {
         let Some(capture) = &self.capture else {
             return;
         };
-        let begun = Instant::now();
-        let late = begun.saturating_duration_since(capture.next);
+        let started = Instant::now();
+        let late = started.saturating_duration_since(capture.next);
         loop {
-            match self.capture_turn(CATCH_UP_SLICE_BYTES) {
-                Captured::Slice => {}
-                Captured::End(result) => return self.capture_end = Some(result),
-                Captured::Nothing | Captured::Full(..) => return,
+            match self.capture_step(CATCH_UP_SLICE_BYTES) {
+                CaptureStep::Slice => {}
+                CaptureStep::End(result) => return self.capture_end = Some(result),
+                CaptureStep::Idle | CaptureStep::Full(..) => return,
             }
-            let has_caught_up = begun.elapsed() * SHARE >= late.min(CATCH_UP_MAX);
+            let has_caught_up = started.elapsed() * TIME_SHARE >= late.min(CATCH_UP_MAX);
             match &mut self.capture {
-                Some(capture) if !has_caught_up => capture.next = begun,
+                Some(capture) if !has_caught_up => capture.next = started,
                 _ => return,
             }
         }
     }
 
     /// Writes the next slice of about `slice_bytes`, when it is time for it.
-    pub fn capture_turn(&mut self, slice_bytes: usize) -> Captured {
+    pub fn capture_step(&mut self, slice_bytes: usize) -> CaptureStep {
         if let Some(result) = self.capture_end.take() {
-            return Captured::End(result);
+            return CaptureStep::End(result);
         }
         // Where the keyspace is lent as a whole, its part in the capture is with it.
         if self.held.is_some() {
-            return Captured::Nothing;
+            return CaptureStep::Idle;
         }
         let Some(capture) = &mut self.capture else {
-            return Captured::Nothing;
+            return CaptureStep::Idle;
         };
-        let begun = Instant::now();
-        if begun < capture.next && self.keyspace.capture_early_bytes() == 0 {
-            return Captured::Nothing;
+        let started = Instant::now();
+        if started < capture.next && self.keyspace.capture_early_bytes() == 0 {
+            return CaptureStep::Idle;
         }
         let chunk = match capture.pending.take() {
             Some(chunk) => chunk,
-            None if capture.walked => return self.end_capture(Ok(())),
+            None if capture.scan_done => return self.end_capture(Ok(())),
             None => {
                 let mut chunk = Vec::with_capacity(slice_bytes + slice_bytes / 8);
                 match self.keyspace.capture_slice(slice_bytes, &mut chunk) {
-                    Slice::None => return Captured::Nothing,
-                    Slice::Last => capture.walked = true,
+                    Slice::None => return CaptureStep::Idle,
+                    Slice::Last => capture.scan_done = true,
                     Slice::More => {}
                 }
                 chunk
             }
         };
         let bytes = chunk.len();
-        match capture.feeder.try_put(chunk) {
+        match capture.sink.try_put(chunk) {
             Ok(()) => {
-                capture.next = begun + begun.elapsed().max(Duration::from_micros(1)) * SHARE;
-                Captured::Slice
+                capture.next =
+                    started + started.elapsed().max(Duration::from_micros(1)) * TIME_SHARE;
+                CaptureStep::Slice
             }
-            Err(Refused::Full(chunk)) => {
+            Err(PutError::Full(chunk)) => {
                 capture.pending = Some(chunk);
-                Captured::Full(capture.feeder.clone(), bytes)
+                CaptureStep::Full(capture.sink.clone(), bytes)
             }
-            Err(Refused::Failed(error)) => self.end_capture(Err(error.to_string())),
+            Err(PutError::Failed(error)) => self.end_capture(Err(error.to_string())),
         }
     }
 
-    fn end_capture(&mut self, result: Result<(), String>) -> Captured {
+    fn end_capture(&mut self, result: Result<(), String>) -> CaptureStep {
         self.capture = None;
         self.keyspace.end_capture();
-        Captured::End(result)
+        CaptureStep::End(result)
     }
 }

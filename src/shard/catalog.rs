@@ -80,8 +80,8 @@ impl Shard {
 
     /// Takes over what a command has made of the catalog.
     #[inline]
-    pub(super) fn take_revised(&mut self, version: u64, host: &mut impl Host) {
-        if let Some(catalog) = self.revised.take() {
+    pub(super) fn adopt_changed_catalog(&mut self, version: u64, host: &mut impl Host) {
+        if let Some(catalog) = self.changed_catalog.take() {
             let (before, after) = (self.catalog.slots(), catalog.slots());
             if before != after {
                 host.slots_changed((version, self.id), before, after);
@@ -103,7 +103,7 @@ impl Shard {
         let mut next = Catalog::clone(&self.catalog);
         match next.apply(args.get(1)) {
             Ok(()) => self.catalog = Arc::new(next),
-            Err(why) => self.fault = Some(why),
+            Err(reason) => self.fault = Some(reason),
         }
         Reply::Ok
     }

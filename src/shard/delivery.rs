@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::checkpoint::{Feeder, SnapshotReader};
+use crate::checkpoint::{ChunkSink, SnapshotReader};
 use crate::command::{EXEC, Group, Spec, VERSION};
 use crate::keyspace::OrderSlice;
 use crate::limits::CORES_MAX;
@@ -28,7 +28,7 @@ pub struct Delivery {
     /// One for each core that contributed.
     pub parts: Vec<Part>,
     /// The keyspace as it is here is to be captured for a checkpoint, and brought to this.
-    pub capture: Option<Feeder>,
+    pub capture: Option<ChunkSink>,
     /// The digest of this part of the keyspace as it is behind this is to be told ([`Host::digested`]).
     ///
     /// [`Host::digested`]: super::Host::digested
@@ -43,13 +43,13 @@ pub struct Part {
     /// Where they stand in the payload.
     pub commands: Range<usize>,
     /// What the node that proposed them knows besides.
-    pub local: Option<Arc<Local>>,
+    pub local: Option<Arc<BatchOrigin>>,
     /// Unless `local` has it.
     plan: OnceLock<Box<Plan>>,
 }
 
 impl Part {
-    pub fn new(commands: Range<usize>, local: Option<Arc<Local>>) -> Part {
+    pub fn new(commands: Range<usize>, local: Option<Arc<BatchOrigin>>) -> Part {
         Part {
             commands,
             local,
@@ -71,7 +71,7 @@ impl Part {
 
 /// What the node that proposed a batch keeps of it: whom to answer, and the reads in between.
 #[derive(Debug, Default)]
-pub struct Local {
+pub struct BatchOrigin {
     /// Core that holds the connections.
     pub origin: usize,
     /// Counts the batches of that core.
@@ -91,10 +91,10 @@ pub struct Local {
     pub plan: Option<Box<Plan>>,
 }
 
-impl Local {
+impl BatchOrigin {
     /// The reads alone.
-    pub fn only_reads(&self) -> Local {
-        Local {
+    pub fn only_reads(&self) -> BatchOrigin {
+        BatchOrigin {
             origin: self.origin,
             number: self.number,
             all: false,
@@ -127,7 +127,7 @@ pub struct Caller {
     pub seq: u32,
     /// Core that holds the connection, as [`Caller::core`] writes it.
     pub core: u8,
-    /// A read, from [`Local::reads`]; else a write, from the payload.
+    /// A read, from [`BatchOrigin::reads`]; else a write, from the payload.
     pub read: bool,
     /// Part of a batch, in the order of the log; else a read that was sent to the shard directly.
     pub ordered: bool,
@@ -135,15 +135,15 @@ pub struct Caller {
 }
 
 /// The client id of what the node writes itself, such as expiry. Its replies are discarded.
-pub const NOBODY: u64 = u64::MAX;
+pub const INTERNAL_CLIENT: u64 = u64::MAX;
 
 /// What numbers that stand for a waiter have, and those of connections have not.
-const WAITER: u64 = 1 << 62;
+const WAITER_BIT: u64 = 1 << 62;
 
 /// What the core has where the connection tracks.
-const TRACKS: u8 = 1 << 7;
+const TRACKING_BIT: u8 = 1 << 7;
 
-const _: () = assert!(CORES_MAX <= TRACKS as usize);
+const _: () = assert!(CORES_MAX <= TRACKING_BIT as usize);
 
 impl Caller {
     /// The core that holds a connection, and whether what that reads is to be remembered for it
@@ -155,8 +155,8 @@ impl Caller {
 
     /// Whether what the command reads is to be remembered for the connection.
     #[inline]
-    pub fn is_remembered(&self) -> bool {
-        self.core & TRACKS != 0
+    pub fn is_tracked(&self) -> bool {
+        self.core & TRACKING_BIT != 0
     }
 
     /// Whether a command cannot be forwarded to another group: it blocks, or what it reads is tracked. Both need state
@@ -165,7 +165,7 @@ impl Caller {
         let may_read = !spec.writes() && spec.id != VERSION
             || spec.id == EXEC
             || spec.has_keys() && spec.group == Group::Scripting;
-        spec.blocks(args) || self.is_remembered() && may_read
+        spec.blocks(args) || self.is_tracked() && may_read
     }
 
     /// For the command that runs again for a waiter, whose client this is: a read, or a write. `core`
@@ -173,7 +173,7 @@ impl Caller {
     pub fn for_waiter(self, waiter: WaiterId, core: usize, read: bool) -> Caller {
         Caller {
             read,
-            client: waiter.0 | WAITER,
+            client: waiter.0 | WAITER_BIT,
             seq: waiter.1,
             core: core as u8,
             ..self
@@ -183,11 +183,11 @@ impl Caller {
     /// The waiter for which a command runs, if it does for one.
     #[inline]
     pub fn waiter(&self) -> Option<WaiterId> {
-        (self.client >> 62 == 1).then_some((self.client & !WAITER, self.seq))
+        (self.client >> 62 == 1).then_some((self.client & !WAITER_BIT, self.seq))
     }
 
     /// Core that holds the connection.
     pub fn origin(&self) -> usize {
-        (self.core & !TRACKS) as usize
+        (self.core & !TRACKING_BIT) as usize
     }
 }

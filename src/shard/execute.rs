@@ -8,7 +8,8 @@ use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::{
-    At, CATALOG, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run, user_or_nobody,
+    CATALOG, ChangeOrigin, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run,
+    user_or_deny_all,
 };
 use crate::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
 use crate::metrics::Timing;
@@ -17,9 +18,9 @@ use crate::slot::SlotRange;
 use crate::value::Digest;
 use crate::version::Version;
 
-use super::delivery::{Caller, Delivery, Local, Part, WaiterId};
+use super::delivery::{BatchOrigin, Caller, Delivery, Part, WaiterId};
 use super::loan::{LoanId, ShardMessage};
-use super::partition::Forward;
+use super::ownership::Forward;
 use super::worker::Shard;
 
 /// Where replies and messages go, and who hears what changed.
@@ -36,10 +37,10 @@ pub trait Host: Listener {
     fn misrouted(&mut self, _origin: usize, _forward: Forward) {}
 
     /// A step of a split has changed the slots that this node serves.
-    fn slots_changed(&mut self, _at: At, _before: SlotRange, _after: SlotRange) {}
+    fn slots_changed(&mut self, _at: ChangeOrigin, _before: SlotRange, _after: SlotRange) {}
 
     /// The entry of a forced recovery has started this [generation](Catalog::generation).
-    fn recovered(&mut self, _at: At, _generation: u32) {}
+    fn recovered(&mut self, _at: ChangeOrigin, _generation: u32) {}
 
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
@@ -49,12 +50,12 @@ pub trait Host: Listener {
     fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64);
 
     /// What runs from now on belongs to this delivery, or to none.
-    fn applies(&mut self, _delivery: Option<&Delivery>) {}
+    fn set_delivery(&mut self, _delivery: Option<&Delivery>) {}
 
     /// Whether what is left is to wait for the next turn.
-    fn is_turn_over(&self) -> bool;
+    fn should_yield(&self) -> bool;
 
-    /// Counts untimed work of about `ns` nanoseconds toward [`Host::is_turn_over`].
+    /// Counts untimed work of about `ns` nanoseconds toward [`Host::should_yield`].
     fn charge(&mut self, _ns: u64) {}
 
     /// Begins to time a command, unless it is short.
@@ -64,7 +65,7 @@ pub trait Host: Listener {
     fn changed_by(
         &mut self,
         _caller: Option<&Caller>,
-        at: At,
+        at: ChangeOrigin,
         spec: &Spec,
         args: Args<'_>,
         changes: Vec<Change>,
@@ -85,7 +86,7 @@ pub trait Host: Listener {
     }
 
     /// Counts a command that ran, with what it answered.
-    fn ran(
+    fn record_command(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
@@ -108,12 +109,12 @@ pub trait Host: Listener {
     /// Counts the command at the start of `bytes`, whose pieces took `ns` together.
     fn ran_split(&mut self, _spec: &Spec, _bytes: &[u8], _caller: Option<&Caller>, _ns: u64) {}
 
-    /// Counts reply bytes that did not go through [`Host::reply`] toward [`Host::is_turn_over`].
+    /// Counts reply bytes that did not go through [`Host::reply`] toward [`Host::should_yield`].
     fn wrote_bytes(&mut self, _bytes: usize) {}
 
     /// The command of `caller` waits for its keys from now on, as `waiter` of this shard. False where the
     /// client is known to be gone, and nobody waits. `may_end_now`: it runs once more at once.
-    fn waits(
+    fn blocked(
         &mut self,
         origin: usize,
         caller: &Caller,
@@ -122,10 +123,10 @@ pub trait Host: Listener {
     ) -> bool;
 
     /// What `caller` is about to be answered after a wait was written at this index of the log.
-    fn wrote(&mut self, origin: usize, caller: &Caller, index: u64);
+    fn served_at(&mut self, origin: usize, caller: &Caller, index: u64);
 
-    /// Whether a wait was ended as was `asked` ([`Ending::Unblocked`](super::Ending::Unblocked)).
-    fn unblocked(&mut self, asked: (usize, u64), did: bool);
+    /// Whether a wait was ended as was `requester` ([`Ending::Unblocked`](super::Ending::Unblocked)).
+    fn unblocked(&mut self, requester: (usize, u64), was_unblocked: bool);
 }
 
 /// One command at a position.
@@ -136,7 +137,7 @@ pub(super) struct Command<'d> {
     pub caller: Option<&'d Caller>,
     pub origin: usize,
     /// The batch that it came with.
-    pub local: Option<&'d Local>,
+    pub local: Option<&'d BatchOrigin>,
     pub id: LoanId,
     pub now_ms: u64,
     pub seed: u64,
@@ -146,24 +147,24 @@ pub(super) struct Command<'d> {
 }
 
 /// What a command has at hand beside its keyspace.
-pub(super) struct Means<'c> {
+pub(super) struct ExecResources<'c> {
     /// See [`Context::others`].
     pub others: &'c mut [Keyspace],
     pub catalog: &'c Catalog,
-    pub revised: &'c mut Option<Arc<Catalog>>,
+    pub changed_catalog: &'c mut Option<Arc<Catalog>>,
     pub sink: &'c mut ChangeSink,
 }
 
 /// Hears what a caller's command does, and what the commands inside of it do.
-pub(super) struct Ear<'h, H> {
+pub(super) struct CallerListener<'h, H> {
     pub host: &'h mut H,
     pub caller: Option<&'h Caller>,
 }
 
-impl<H: Host> Listener for Ear<'_, H> {
+impl<H: Host> Listener for CallerListener<'_, H> {
     #[inline]
-    fn asked(&self) -> Events {
-        self.host.asked()
+    fn wanted_events(&self) -> Events {
+        self.host.wanted_events()
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
@@ -181,16 +182,17 @@ impl<H: Host> Listener for Ear<'_, H> {
         self.host.crosses_slots();
     }
 
-    fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         self.host.changed_by(self.caller, at, spec, args, changes);
     }
 
-    fn begin(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+    fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         self.host.time(spec, args)
     }
 
-    fn ended(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
-        self.host.ran(spec, args, self.caller, timing, reply);
+    fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
+        self.host
+            .record_command(spec, args, self.caller, timing, reply);
     }
 
     fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
@@ -224,13 +226,13 @@ impl<'d> Command<'d> {
         }
     }
 
-    /// What the command draws from: `own`, which its shard keeps, where it is a read, so that no two
-    /// draw the same; else `logged`, of the entry's seed, so that every replica draws the same.
+    /// What the command draws from: `shard_rng`, which its shard keeps, where it is a read, so that no two
+    /// draw the same; else `log_rng`, of the entry's seed, so that every replica draws the same.
     #[inline]
-    pub fn rng<'r>(&self, own: &'r mut Rng, logged: &'r mut Rng) -> &'r mut Rng {
+    pub fn rng<'r>(&self, shard_rng: &'r mut Rng, log_rng: &'r mut Rng) -> &'r mut Rng {
         match self.caller {
-            Some(caller) if caller.read => own,
-            _ => logged,
+            Some(caller) if caller.read => shard_rng,
+            _ => log_rng,
         }
     }
 
@@ -240,34 +242,34 @@ impl<'d> Command<'d> {
     pub fn context<'c>(
         &'c self,
         keyspace: &'c mut Keyspace,
-        means: Means<'c>,
+        resources: ExecResources<'c>,
         rng: &'c mut Rng,
-        place: (usize, usize),
+        shard_position: (usize, usize),
     ) -> Context<'c> {
         let user = mutation::user(self.bytes, self.head);
         Context {
-            user: user.map(|name| user_or_nobody(means.catalog, name)),
+            user: user.map(|name| user_or_deny_all(resources.catalog, name)),
             keyspace,
-            others: means.others,
-            catalog: means.catalog,
-            revised: means.revised,
-            sink: means.sink,
+            others: resources.others,
+            catalog: resources.catalog,
+            changed_catalog: resources.changed_catalog,
+            sink: resources.sink,
             db: self.head.db as usize,
             now_ms: self.now_ms,
-            keys_ms: self.now_ms,
+            expiry_cutoff_ms: self.now_ms,
             version: self.version,
             rng,
-            shard: place.0,
-            shards: place.1,
+            shard: shard_position.0,
+            shards: shard_position.1,
             resp3: self
                 .caller
                 .is_some_and(|caller| caller.protocol == Protocol::Resp3),
             is_memory_full: self.head.is_memory_full,
             is_legacy: self.is_legacy,
-            publishes: self.caller.is_some(),
+            is_origin: self.caller.is_some(),
             in_script: false,
             reply_bytes_max: None,
-            census: mutation::trailer(self.bytes, self.head, Trailer::Census),
+            subscriber_counts: mutation::trailer(self.bytes, self.head, Trailer::SubscriberCounts),
         }
     }
 }
@@ -285,8 +287,10 @@ impl Shard {
         #[cfg(feature = "sim")]
         self.report_served(command);
         let spec = command.spec;
-        match spec.waits.is_some() || (self.waiting.is_anybody() && self.may_end_waits(command)) {
-            true => self.execute_among_waiters(command, others, host),
+        match spec.waits.is_some()
+            || (self.waiting.may_have_waiters() && self.may_end_waits(command))
+        {
+            true => self.execute_with_waiters(command, others, host),
             false => self.run_command(command, others, host),
         }
     }
@@ -305,37 +309,43 @@ impl Shard {
             );
             return;
         };
-        let place = (self.id, self.shards);
+        let shard_position = (self.id, self.shards);
         let timing = host.time(command.spec, args);
         if command.spec.id == CATALOG {
             let reply = self.change_catalog(args);
-            answer(command, args, timing, &reply, host);
+            finish_command(command, args, timing, &reply, host);
             self.spans = spans;
             return;
         }
-        let mut logged = Rng::new(command.seed);
-        let rng = command.rng(&mut self.draws, &mut logged);
-        let means = Means {
+        let mut log_rng = Rng::new(command.seed);
+        let rng = command.rng(&mut self.rng, &mut log_rng);
+        let resources = ExecResources {
             others,
             catalog: &self.catalog,
-            revised: &mut self.revised,
+            changed_catalog: &mut self.changed_catalog,
             sink: &mut self.sink,
         };
-        let mut context = command.context(&mut self.keyspace, means, rng, place);
+        let mut context = command.context(&mut self.keyspace, resources, rng, shard_position);
         let caller = command.caller;
-        let mut ear = Ear { host, caller };
-        run(command.spec, &mut context, args, &mut ear, |ear, reply| {
-            answer(command, args, timing, reply, ear.host);
-        });
+        let mut listener = CallerListener { host, caller };
+        run(
+            command.spec,
+            &mut context,
+            args,
+            &mut listener,
+            |listener, reply| {
+                finish_command(command, args, timing, reply, listener.host);
+            },
+        );
         let version = context.version;
         self.spans = spans;
-        self.take_revised(version, host);
+        self.adopt_changed_catalog(version, host);
     }
 }
 
 /// Sends the reply of a command that ran to whoever waits for it, and counts it.
 #[inline]
-pub(super) fn answer(
+pub(super) fn finish_command(
     command: &Command<'_>,
     args: Args<'_>,
     timing: Timing,
@@ -351,5 +361,5 @@ pub(super) fn answer(
         }),
         (None, _) => {}
     }
-    host.ran(command.spec, args, command.caller, timing, reply);
+    host.record_command(command.spec, args, command.caller, timing, reply);
 }

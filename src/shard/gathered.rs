@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
-use crate::command::{EXEC, Group, Spec, is_following};
+use crate::command::{EXEC, Group, Spec, is_replicaof_command};
 use crate::keyspace::Keyspace;
 
 use super::execute::{Command, Host};
 use super::loan::{Loan, LoanId, ShardMessage};
-use super::waiting::Word;
+use super::waiting::WaitUpdate;
 use super::worker::{Shard, Step};
 
 /// Every shard's keyspace, at the shard that runs commands on them.
@@ -30,7 +30,7 @@ pub(super) struct Gathered {
 
 /// Whether the command finds its keys itself, so that any shard can run it where all keyspaces are.
 pub(super) fn runs_anywhere(spec: &Spec) -> bool {
-    spec.id == EXEC || spec.group == Group::Scripting || is_following(spec)
+    spec.id == EXEC || spec.group == Group::Scripting || is_replicaof_command(spec)
 }
 
 impl Shard {
@@ -50,26 +50,26 @@ impl Shard {
             }
             None => self.gather(command.id),
         };
-        self.waiting.borrow(gathered.lenders.clone());
+        self.waiting.set_lenders(gathered.lenders.clone());
         self.execute(command, &mut gathered.others, host);
         gathered.through = command.id;
         self.gathered = Some(gathered);
-        let word = self.waiting.take_word();
-        if word.is_some() || !runs_anywhere(command.spec) {
-            self.give_back(word, host);
+        let update = self.waiting.take_update();
+        if update.is_some() || !runs_anywhere(command.spec) {
+            self.return_keyspaces(update, host);
         }
         Step::Done
     }
 
     /// Puts the loans for a command together.
     fn gather(&mut self, id: LoanId) -> Gathered {
-        let mut others: Vec<Keyspace> = (0..self.shards).map(|_| Keyspace::elsewhere()).collect();
+        let mut others: Vec<Keyspace> = (0..self.shards).map(|_| Keyspace::placeholder()).collect();
         let mut lenders = Vec::with_capacity(self.shards);
-        for (from, loan, is_awaited) in self.loans.remove(&id).unwrap_or_default() {
-            if let Loan::Whole(keyspace) = loan {
+        for (from, loan, has_waiters) in self.loans.remove(&id).unwrap_or_default() {
+            if let Loan::Keyspace(keyspace) = loan {
                 others[from] = *keyspace;
             }
-            lenders.push((from, is_awaited));
+            lenders.push((from, has_waiters));
         }
         Gathered {
             others,
@@ -81,25 +81,29 @@ impl Shard {
     }
 
     /// Sends every keyspace home that is here, with what the last command means to those who wait.
-    pub(super) fn give_back(&mut self, word: Option<Arc<Word>>, host: &mut impl Host) {
+    pub(super) fn return_keyspaces(
+        &mut self,
+        update: Option<Arc<WaitUpdate>>,
+        host: &mut impl Host,
+    ) {
         let Some(gathered) = self.gathered.take() else {
             return;
         };
-        let is_revised = !Arc::ptr_eq(&gathered.catalog, &self.catalog);
+        let catalog_changed = !Arc::ptr_eq(&gathered.catalog, &self.catalog);
         for (shard, keyspace) in gathered.others.into_iter().enumerate() {
             if shard == self.id {
                 continue;
             }
-            if is_revised {
-                host.send(shard, ShardMessage::Revised(self.catalog.clone()));
+            if catalog_changed {
+                host.send(shard, ShardMessage::CatalogChanged(self.catalog.clone()));
             }
             host.send(
                 shard,
-                ShardMessage::Home {
+                ShardMessage::Return {
                     id: gathered.lent_for,
                     through: gathered.through,
-                    loan: Loan::Whole(Box::new(keyspace)),
-                    word: word.clone(),
+                    loan: Loan::Keyspace(Box::new(keyspace)),
+                    update: update.clone(),
                 },
             );
         }

@@ -8,7 +8,7 @@ use crate::resp::Reply;
 
 use super::delivery::CommandId;
 use super::pieces::Results;
-use super::waiting::{News, Word};
+use super::waiting::{WaitMessage, WaitUpdate};
 
 /// Names a loan by the command that it is for.
 pub type LoanId = CommandId;
@@ -28,7 +28,7 @@ pub enum Loan {
     /// Some keys.
     Keys(Vec<Lent>),
     /// Everything it has, for a command that may touch any key.
-    Whole(Box<Keyspace>),
+    Keyspace(Box<Keyspace>),
 }
 
 /// What shards tell each other.
@@ -38,29 +38,29 @@ pub enum ShardMessage {
         id: LoanId,
         from: usize,
         loan: Loan,
-        is_awaited: bool,
+        has_waiters: bool,
     },
     /// Coordinator to participant: the loan, as the command left it, and what that means to those who
     /// wait. A whole keyspace may have been used up to the command `through`.
-    Home {
+    Return {
         id: LoanId,
         through: LoanId,
         loan: Loan,
-        word: Option<Arc<Word>>,
+        update: Option<Arc<WaitUpdate>>,
     },
     /// Coordinator to participants, before everything comes home: the command has changed the catalog.
-    Revised(Arc<Catalog>),
+    CatalogChanged(Arc<Catalog>),
     /// Participant to coordinator: this shard's part of a command that ran on every shard, and whether it
     /// called somebody who waits.
-    Share {
+    PartialReply {
         id: LoanId,
         reply: Reply<'static>,
-        has_called: bool,
+        woke_waiters: bool,
     },
     /// Coordinator to participants: all have run; go on.
     Release { id: LoanId },
     /// To a batch's collector: the results of the sender's pieces.
     Results(Box<Results>),
     /// Of those who wait for keys.
-    Waiting(News),
+    Waiting(WaitMessage),
 }

@@ -3,7 +3,7 @@
 //! Deliveries come in log order. With several shards, each batch has a plan (`plan.rs`), and a shard runs only its own
 //! worklist of it (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
 //! - **In pieces** (`pieces.rs`), if the keys are independent: `MGET`, `MSET`, `DEL`, most transactions.
-//! - **On lent keys** (`across.rs`), if they are not. When the other shards reach its position, they move the keys'
+//! - **On lent keys** (`cross_shard.rs`), if they are not. When the other shards reach its position, they move the keys'
 //!   entries to one shard, the coordinator, and get them back afterwards.
 //! - **On all keyspaces** (`gathered.rs`), if it names keys only while it runs. Only a pointer moves, and the other
 //!   shards serve nothing meanwhile. Consecutive scripts share one such loan.
@@ -19,37 +19,37 @@
 //!
 //! Not done here: which shard a request goes to, and the reply's way home (`node/`).
 
-mod across;
-mod call;
+mod blocking;
 mod capture;
 mod catalog;
+mod cross_shard;
 mod delivery;
 mod execute;
 mod gathered;
-mod heard;
 mod loan;
-mod partition;
+mod ownership;
 mod pieces;
 mod plan;
 mod reads;
+mod recording_host;
 mod replace;
 mod router;
 mod unowned;
-mod wait;
 mod waiting;
+mod wakeup;
 mod worker;
 mod worklist;
 
 #[cfg(test)]
 mod tests;
 
-pub use capture::Captured;
-pub use delivery::{Caller, CommandId, Delivery, Local, NOBODY, Part, WaiterId};
+pub use capture::CaptureStep;
+pub use delivery::{BatchOrigin, Caller, CommandId, Delivery, INTERNAL_CLIENT, Part, WaiterId};
 pub use execute::Host;
 pub use loan::{Loan, LoanId, ShardMessage};
-pub use partition::Forward;
+pub use ownership::Forward;
 pub use plan::{Plan, Routing};
-pub use replace::Replaced;
+pub use replace::ReplaceStep;
 pub use router::{Fences, Router};
-pub use waiting::{Call, DEMOTED, Ending};
+pub use waiting::{DEMOTED, UnblockReason, WaiterRetry};
 pub use worker::Shard;

@@ -10,11 +10,11 @@ use crate::metrics::Timing;
 use crate::resp::{Args, Reply, encode, encode_array_header};
 
 use super::delivery::Delivery;
-use super::execute::{Command, Ear, Host, Means};
-use super::heard::Heard;
+use super::execute::{CallerListener, Command, ExecResources, Host};
 use super::loan::ShardMessage;
 use super::plan::{Plan, SplitCommand};
-use super::waiting::{Answer, Then, Word};
+use super::recording_host::RecordingHost;
+use super::waiting::{HeldReply, OnRelease, WaitUpdate};
 use super::worker::Shard;
 use super::worklist::locate;
 
@@ -77,14 +77,14 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let timing = Timing::now();
-        if self.waiting.is_anybody() && self.may_end_waits(command) {
-            let mut heard = Heard::new(host, false);
-            self.run_units(command, split.kind, owners, args, &mut heard);
-            let word = Word {
-                ready: heard.ready,
-                ..Word::default()
+        if self.waiting.may_have_waiters() && self.may_end_waits(command) {
+            let mut recorder = RecordingHost::new(host, false);
+            self.run_units(command, split.kind, owners, args, &mut recorder);
+            let update = WaitUpdate {
+                ready: recorder.ready,
+                ..WaitUpdate::default()
             };
-            self.hear(&word, command.caller.map(|_| command.id), host);
+            self.apply_wait_update(&update, command.caller.map(|_| command.id), host);
             if self.waiting.holds.has(command.id) {
                 // Until the collector knows that it has to wait.
                 self.waiting.holds.add(command.id);
@@ -111,15 +111,16 @@ impl Shard {
         args: Args<'_>,
         host: &mut impl Host,
     ) {
-        let mut logged = Rng::new(command.seed);
-        let rng = command.rng(&mut self.draws, &mut logged);
-        let means = Means {
+        let mut log_rng = Rng::new(command.seed);
+        let rng = command.rng(&mut self.rng, &mut log_rng);
+        let resources = ExecResources {
             others: &mut [],
             catalog: &self.catalog,
-            revised: &mut self.revised,
+            changed_catalog: &mut self.changed_catalog,
             sink: &mut self.sink,
         };
-        let mut context = command.context(&mut self.keyspace, means, rng, (self.id, self.shards));
+        let mut context =
+            command.context(&mut self.keyspace, resources, rng, (self.id, self.shards));
         let (caller, pieces) = (command.caller, &mut self.pieces);
         let before = pieces.replies.len();
         let mut keep = |reply: &Reply<'_>| match (caller, kind, reply) {
@@ -131,16 +132,16 @@ impl Shard {
                 pieces.numbers.push((pieces.replies.len() - start) as u64);
             }
         };
-        let mut ear = Ear { host, caller };
+        let mut listener = CallerListener { host, caller };
         if kind == Split::Queued {
-            let mut own = args.iter_from(1);
+            let mut local_args = args.iter_from(1);
             for owner in owners {
                 let queued = (usize::from(*owner) == self.id)
-                    .then(|| own.next())
+                    .then(|| local_args.next())
                     .flatten();
                 match queued.and_then(|queued| queued_command(queued, &mut self.spans)) {
                     Some((spec, db, args)) => {
-                        keep(&run_queued(&mut context, spec, db, args, &mut ear))
+                        keep(&run_queued(&mut context, spec, db, args, &mut listener))
                     }
                     // Each queued command draws once, wherever it runs.
                     None => drop(context.rng.number()),
@@ -151,7 +152,7 @@ impl Shard {
                 command.spec,
                 &mut context,
                 args,
-                &mut ear,
+                &mut listener,
                 |_, reply| match reply {
                     Reply::Array(values) => values.iter().for_each(keep),
                     reply => keep(reply),
@@ -187,7 +188,7 @@ impl Shard {
             let id = (delivery.id, ordinal);
             match plan.collector == self.id {
                 true => self.release_hold(id, host),
-                false => self.end_hold(id, Then::Tell(plan.collector), host),
+                false => self.seal_hold(id, OnRelease::Notify(plan.collector), host),
             }
         }
     }
@@ -280,14 +281,14 @@ impl Shard {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
                 self.waiting.holds.add(id);
-                let answer = Answer {
+                let held_reply = HeldReply {
                     origin,
                     caller: *caller,
                     bytes,
                     index: None,
-                    causes: Vec::new(),
+                    holds: Vec::new(),
                 };
-                self.end_hold(id, Then::Answer(answer), host);
+                self.seal_hold(id, OnRelease::Reply(held_reply), host);
             } else {
                 host.reply(origin, caller, &mut write);
             }

@@ -7,13 +7,13 @@
 use std::ops::Range;
 
 use crate::command::{
-    Reach, ScriptName, Spec, Split, by_id, each_place_without_catalog, mutation, queued_command,
+    KeyScope, ScriptName, Spec, Split, by_id, each_db_key_without_catalog, mutation, queued_command,
 };
 use crate::layout::Layout;
 use crate::resp::{Args, Span};
 use crate::slot::{SLOTS, ShardSet, shard_of, slot_of};
 
-use super::delivery::Local;
+use super::delivery::BatchOrigin;
 
 /// What a plan depends on besides its batch.
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +71,7 @@ pub(super) struct Item {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Work {
     /// All keys are this shard's.
-    Whole,
+    Unsplit,
     /// It runs the command on its own keys, whose arguments are at these spans.
     Piece { split: u32, start: u32, end: u32 },
     /// It lends its keys to this shard, or runs the command if it is that shard.
@@ -95,7 +95,7 @@ pub(super) struct SplitCommand {
 
 impl Plan {
     /// Routes the writes in `commands`, and the reads between them that `local` has. O(commands + keys).
-    pub fn new(commands: &[u8], local: Option<&Local>, routing: Routing) -> Plan {
+    pub fn new(commands: &[u8], local: Option<&BatchOrigin>, routing: Routing) -> Plan {
         let layout = routing.layout;
         let origin = local.and_then(|local| layout.shard_on(local.origin));
         let mut planner = Planner {
@@ -193,7 +193,7 @@ impl Planner {
     ) -> Option<usize> {
         let head = mutation::head(bytes)?;
         if usize::from(head.slot) < SLOTS {
-            self.push(shard_of(head.slot, self.shards), item, Work::Whole);
+            self.push(shard_of(head.slot, self.shards), item, Work::Unsplit);
             return Some(head.length);
         }
         let (spec, args) = (by_id(head.id)?, mutation::args(bytes, head, spans)?);
@@ -227,7 +227,7 @@ impl Planner {
             self.units.push((shard as u8, at as u32));
         }
         if shards.len() < 2 {
-            self.push(shards.iter().next().unwrap_or(0), item, Work::Whole);
+            self.push(shards.iter().next().unwrap_or(0), item, Work::Unsplit);
             return Some(());
         }
         let plan = &mut self.plan;
@@ -267,7 +267,7 @@ impl Planner {
             return self.push_all(item);
         };
         if shards.len() < 2 {
-            return self.push(first, item, Work::Whole);
+            return self.push(first, item, Work::Unsplit);
         }
         // A blocked client's command must run on the same shard each time.
         let coordinator = match spec.waits {
@@ -323,10 +323,10 @@ impl Planner {
 /// The shards of a command's keys, and that of the first key: 0 without keys. `None` if it may touch other keys.
 fn named_shards(spec: &Spec, db: u8, args: Args<'_>, count: usize) -> Option<(ShardSet, usize)> {
     let (mut shards, mut first) = (ShardSet::default(), None);
-    let reach = each_place_without_catalog(spec, db, args, &mut |_, key| {
+    let scope = each_db_key_without_catalog(spec, db, args, &mut |_, key| {
         let shard = shard_of(slot_of(key), count);
         shards.insert(shard);
         first.get_or_insert(shard);
     });
-    (reach == Reach::Named).then_some((shards, first.unwrap_or(0)))
+    (scope == KeyScope::Named).then_some((shards, first.unwrap_or(0)))
 }

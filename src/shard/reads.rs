@@ -117,7 +117,7 @@ impl Shard {
         if self.catalog.is_partitioned()
             && let Some(placed) = self.misplaced(&command, self.catalog.slots())
         {
-            return self.turn_away(&command, placed, host);
+            return self.reject_misplaced(&command, placed, host);
         }
         self.execute(&command, &mut [], host);
     }

@@ -12,13 +12,13 @@ use super::unowned::DropProgress;
 use super::worker::Shard;
 
 /// What a turn of the replacement came to.
-pub enum Replaced {
+pub enum ReplaceStep {
     /// Nothing is being replaced.
-    Nothing,
+    Idle,
     /// A chunk was taken in.
     Chunk,
     /// There is nothing to take in: go on when the supply is ready for this shard.
-    NotYet(Arc<SnapshotReader>),
+    Pending(Arc<SnapshotReader>),
     /// The new keyspace is whole, on every shard, and work goes on; or the shard has a fault.
     End,
 }
@@ -26,7 +26,7 @@ pub enum Replaced {
 impl Shard {
     /// Gives the old keyspace away and lets everything wait, unless that is done or keys are
     /// lent: those would come home into the new one.
-    pub(super) fn begin_replace(&mut self) {
+    pub(super) fn start_replace(&mut self) {
         if self.replacing || !self.lent.is_empty() {
             return;
         }
@@ -50,35 +50,35 @@ impl Shard {
 
     /// Takes the next chunk in, if there is one; behind the last one on every shard, goes on with
     /// what waited.
-    pub fn replace_turn(&mut self, now_ms: u64, host: &mut impl Host) -> Replaced {
+    pub fn replace_step(&mut self, now_ms: u64, host: &mut impl Host) -> ReplaceStep {
         if !self.replacing || self.fault.is_some() {
-            return Replaced::Nothing;
+            return ReplaceStep::Idle;
         }
-        let Some(supply) = self.stream.front().and_then(|front| front.replace.clone()) else {
-            return Replaced::Nothing;
+        let Some(reader) = self.stream.front().and_then(|front| front.replace.clone()) else {
+            return ReplaceStep::Idle;
         };
-        match supply.take(self.id) {
-            SnapshotPart::NotYet => return Replaced::NotYet(supply),
+        match reader.take(self.id) {
+            SnapshotPart::Pending => return ReplaceStep::Pending(reader),
             SnapshotPart::Chunk(chunk) => match self.install_chunk(&chunk) {
-                Ok(()) => return Replaced::Chunk,
+                Ok(()) => return ReplaceStep::Chunk,
                 Err(error) => {
-                    let why = format!("cannot load the received checkpoint: {error}");
-                    supply.fail(why.clone());
-                    self.fault = Some(why);
+                    let reason = format!("cannot load the received checkpoint: {error}");
+                    reader.fail(reason.clone());
+                    self.fault = Some(reason);
                 }
             },
-            SnapshotPart::Failed(why) => self.fault = Some(why),
-            SnapshotPart::Whole => {
+            SnapshotPart::Failed(reason) => self.fault = Some(reason),
+            SnapshotPart::Complete => {
                 self.replacing = false;
                 if let Some(delivery) = self.stream.front() {
                     let index = delivery.index;
                     self.loaded(index);
                 }
                 self.end_delivery();
-                self.look_at_all(host);
-                self.go_on(now_ms, host);
+                self.check_all_keys(host);
+                self.resume(now_ms, host);
             }
         }
-        Replaced::End
+        ReplaceStep::End
     }
 }

@@ -1,7 +1,7 @@
 //! Drops the keys of other groups in the background, between `__allowdrop` and `__dropped` in the log.
 //!
 //! Replicas go at their own pace. They cannot diverge by it:
-//! - Nothing in the log reaches such a key. A command that names one is turned away (`partition.rs`), and scripts and
+//! - Nothing in the log reaches such a key. A command that names one is turned away (`ownership.rs`), and scripts and
 //!   custom commands are held to their slots. `DBSIZE` counts them, but no write can depend on its reply.
 //! - Digests leave them out meanwhile.
 //! - `__dropped` waits until the shard is done, so no later state has any.
@@ -41,7 +41,7 @@ impl Shard {
     /// The time until the next step; `None` without a drop, or while something else has to go first.
     #[inline]
     pub fn next_drop_in(&self) -> Option<Duration> {
-        if !self.is_dropping() || self.is_lent() || self.replacing || self.is_capture_behind() {
+        if !self.is_dropping() || self.is_lent() || self.replacing || self.is_capture_lagging() {
             return None;
         }
         let remaining = |due: Instant| due.saturating_duration_since(Instant::now());
@@ -50,16 +50,16 @@ impl Shard {
 
     /// Takes a step if one is due, and more if it is overdue. Returns whether it did.
     #[inline]
-    pub fn drop_turn(&mut self) -> bool {
+    pub fn poll_drop(&mut self) -> bool {
         if self.next_drop_in() != Some(Duration::ZERO) {
             return false;
         }
-        let begun = Instant::now();
-        let late = begun.saturating_duration_since(self.drop_progress.due.unwrap_or(begun));
+        let started = Instant::now();
+        let late = started.saturating_duration_since(self.drop_progress.due.unwrap_or(started));
         let budget = (late / DROP_SHARE).min(Duration::from_micros(DROP_CATCH_UP_US_MAX));
         self.drop_step();
-        let step = begun.elapsed().max(Duration::from_micros(1));
-        while self.next_drop_in().is_some() && begun.elapsed() + step < budget {
+        let step = started.elapsed().max(Duration::from_micros(1));
+        while self.next_drop_in().is_some() && started.elapsed() + step < budget {
             self.drop_step();
         }
         self.drop_progress.due = Some(Instant::now() + step * (DROP_SHARE - 1));
@@ -72,7 +72,7 @@ impl Shard {
         while self.is_dropping() {
             self.drop_step();
             host.charge(DROP_STEP_KEYS as u64 * DROP_KEY_NS);
-            if host.is_turn_over() {
+            if host.should_yield() {
                 self.interrupted = true;
                 return false;
             }

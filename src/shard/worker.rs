@@ -13,21 +13,22 @@ use hashbrown::HashSet;
 
 use crate::catalog::Catalog;
 use crate::clock;
-use crate::command::partition::DROPPED;
+use crate::command::group_split::DROPPED;
 use crate::command::{
-    Confinement, Context, Reach, Rng, Spec, by_id, custom, each_place, is_refused_by_replica,
+    Confinement, Context, KeyScope, Rng, Spec, by_id, custom, each_db_key, is_refused_by_replica,
     mutation,
 };
-use crate::config::First;
+use crate::config::EvictionOrder;
 use crate::keyspace::{
-    AHEAD, ChangeSink, Compaction, Keyspace, OrderSlice, Pool, Propagated, Recording, Victims,
+    AccessTracking, ChangeSink, Compaction, EvictionPool, Keyspace, OrderSlice, PREFETCH_BATCH,
+    Propagated, Victims,
 };
 use crate::resp::{Reply, Span};
 use crate::rt::allocator;
 use crate::slot::SlotRange;
 
 use super::capture::Capture;
-use super::delivery::{Caller, Delivery, Local};
+use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::Gathered;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
@@ -35,7 +36,7 @@ use super::pieces::{Pieces, Results};
 use super::reads::HeldRead;
 use super::router::Fences;
 use super::unowned::DropProgress;
-use super::waiting::Waiting;
+use super::waiting::WaitState;
 
 /// One shard.
 pub struct Shard {
@@ -44,10 +45,10 @@ pub struct Shard {
     pub(super) keyspace: Keyspace,
     pub(super) catalog: Arc<Catalog>,
     /// The catalog as the command that runs now leaves it, where it changes it.
-    pub(super) revised: Option<Arc<Catalog>>,
+    pub(super) changed_catalog: Option<Arc<Catalog>>,
     pub(super) sink: ChangeSink,
     /// What reads draw from.
-    pub(super) draws: Rng,
+    pub(super) rng: Rng,
     pub(super) stream: VecDeque<Arc<Delivery>>,
     /// Where the first delivery of the stream stopped.
     pub(super) cursor: Cursor,
@@ -61,8 +62,8 @@ pub struct Shard {
     /// All keyspaces are here, for commands that may touch any key and follow each other.
     pub(super) gathered: Option<Gathered>,
     /// Up to here, such commands have run on another shard while this one's keyspace was there.
-    pub(super) passed: Option<LoanId>,
-    pub(super) shares: HashMap<LoanId, Vec<Reply<'static>>>,
+    pub(super) skip_through: Option<LoanId>,
+    pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
     /// The results of this shard's pieces of the part at the cursor.
     pub(super) pieces: Pieces,
     /// As a collector: results by delivery and part while some are missing, and the complete ones.
@@ -76,9 +77,9 @@ pub struct Shard {
     pub(super) fences: Fences,
     /// Id of the last delivery that has run.
     pub(super) finished: u64,
-    pub(super) waiting: Waiting,
+    pub(super) waiting: WaitState,
     /// Keys that were looked at when room was to be made.
-    pool: Pool,
+    pool: EvictionPool,
     compaction: Compaction,
     pub(super) drop_progress: DropProgress,
     pub(super) capture: Option<Capture>,
@@ -91,16 +92,16 @@ pub struct Shard {
     pub(super) spans: Vec<Span>,
     /// The cluster follows another server: of the delivery that runs, what clients write is refused, by
     /// the rules of this cluster version.
-    refuses: Option<u16>,
+    read_only_version: Option<u16>,
     /// In a partitioned cluster, the slots that this group serves during the delivery that runs.
-    pub(super) serves: Option<SlotRange>,
+    pub(super) served_slots: Option<SlotRange>,
     /// Stands in where the log holds what this version cannot run: the node must stop.
     pub(super) fault: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cursor {
-    pub(super) has_begun: bool,
+    pub(super) has_started: bool,
     pub(super) part: usize,
     /// The place in the part's callers, or in this shard's worklist; and the first item that was not prefetched.
     pub(super) item: usize,
@@ -131,9 +132,9 @@ impl Shard {
             shards,
             keyspace: Keyspace::new(seed),
             catalog: Arc::default(),
-            revised: None,
+            changed_catalog: None,
             sink: ChangeSink::default(),
-            draws: Rng::new(clock::now_us().wrapping_add(id as u64)),
+            rng: Rng::new(clock::now_us().wrapping_add(id as u64)),
             stream: VecDeque::new(),
             cursor: Cursor::default(),
             applied: 0,
@@ -141,8 +142,8 @@ impl Shard {
             held: None,
             loans: HashMap::default(),
             gathered: None,
-            passed: None,
-            shares: HashMap::default(),
+            skip_through: None,
+            partial_replies: HashMap::default(),
             pieces: Pieces::default(),
             results: HashMap::default(),
             complete: VecDeque::new(),
@@ -151,8 +152,8 @@ impl Shard {
             fenced_reads: VecDeque::new(),
             fences: Fences::new(shards),
             finished: 0,
-            waiting: Waiting::default(),
-            pool: Pool::default(),
+            waiting: WaitState::default(),
+            pool: EvictionPool::default(),
             compaction: Compaction::default(),
             drop_progress: DropProgress::default(),
             capture: None,
@@ -160,8 +161,8 @@ impl Shard {
             replacing: false,
             interrupted: false,
             spans: Vec::new(),
-            refuses: None,
-            serves: None,
+            read_only_version: None,
+            served_slots: None,
             fault: None,
         }
     }
@@ -226,7 +227,7 @@ impl Shard {
 
     /// As [`Shard::run`], which runs at least one command, unless this iteration has interrupted it already.
     pub fn run_within_budget(&mut self, host: &mut impl Host) {
-        if !(self.interrupted && host.is_turn_over()) {
+        if !(self.interrupted && host.should_yield()) {
             self.run(host);
         }
     }
@@ -235,25 +236,25 @@ impl Shard {
     pub fn run(&mut self, host: &mut impl Host) {
         self.interrupted = false;
         while let Some(delivery) = self.stream.front().cloned() {
-            if self.held.is_some() || self.fault.is_some() || self.is_capture_behind() {
+            if self.held.is_some() || self.fault.is_some() || self.is_capture_lagging() {
                 return;
             }
-            if delivery.capture.is_some() && !self.begin_capture(&delivery) {
+            if delivery.capture.is_some() && !self.start_capture(&delivery) {
                 return;
             }
             if delivery.replace.is_some() {
                 // It goes on, to its end, with `replace_turn`.
-                return self.begin_replace();
+                return self.start_replace();
             }
-            host.applies(Some(&delivery));
+            host.set_delivery(Some(&delivery));
             let has_run = self.run_delivery(&delivery, host);
-            host.applies(None);
-            self.give_back(None, host);
+            host.set_delivery(None);
+            self.return_keyspaces(None, host);
             if !has_run {
                 return;
             }
             if let Some(slice) = delivery.digest
-                && !self.tell_digest(delivery.index, slice, host)
+                && !self.report_digest(delivery.index, slice, host)
             {
                 return;
             }
@@ -272,17 +273,17 @@ impl Shard {
     }
 
     /// Tells the digest of a part of the keyspace. False while keys are lent: they belong to it.
-    fn tell_digest(&mut self, index: u64, slice: OrderSlice, host: &mut impl Host) -> bool {
+    fn report_digest(&mut self, index: u64, slice: OrderSlice, host: &mut impl Host) -> bool {
         if !self.lent.is_empty() {
             return false;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let slots = self.catalog.compared_slots();
         let mut digest = self.keyspace.digest_of(slice, slots, index);
         if self.id == 0 {
             digest += self.catalog.digest();
         }
-        host.digested(index, slice, digest, begun.elapsed().as_micros() as u64);
+        host.digested(index, slice, digest, started.elapsed().as_micros() as u64);
         true
     }
 
@@ -290,21 +291,21 @@ impl Shard {
     /// does it.
     pub fn record_accesses(&mut self) {
         let eviction = self.catalog.eviction();
-        let recording = match eviction.policy.map(|policy| policy.first) {
-            Some(First::LeastRecentlyUsed) => Recording::Recency,
-            Some(First::LeastFrequentlyUsed) => Recording::Frequency {
+        let recording = match eviction.policy.map(|policy| policy.order) {
+            Some(EvictionOrder::LeastRecentlyUsed) => AccessTracking::Recency,
+            Some(EvictionOrder::LeastFrequentlyUsed) => AccessTracking::Frequency {
                 log_factor: eviction.lfu_log_factor,
                 decay_minutes: eviction.lfu_decay_minutes,
             },
-            _ => Recording::Off,
+            _ => AccessTracking::Off,
         };
         self.keyspace.record_accesses(recording);
     }
 
     /// Takes a sample of the keys that were read since the last call, with their databases; begins to take
-    /// one where they `are_wanted`.
-    pub fn take_reads(&mut self, are_wanted: bool) -> Vec<(u8, Box<[u8]>)> {
-        self.sink.reads.are_wanted = are_wanted;
+    /// one where they `enabled`.
+    pub fn take_reads(&mut self, enabled: bool) -> Vec<(u8, Box<[u8]>)> {
+        self.sink.reads.is_enabled = enabled;
         self.sink.reads.take()
     }
 
@@ -315,8 +316,8 @@ impl Shard {
             return Victims::default();
         }
         let eviction = self.catalog.eviction();
-        let draws = &mut self.draws;
-        let next_seed = || draws.number();
+        let rng = &mut self.rng;
+        let next_seed = || rng.number();
         self.keyspace
             .find_victims(&mut self.pool, eviction, bytes, now_ms, next_seed)
     }
@@ -337,61 +338,61 @@ impl Shard {
             keyspace: &mut self.keyspace,
             others: &mut [],
             catalog: &self.catalog,
-            revised: &mut self.revised,
+            changed_catalog: &mut self.changed_catalog,
             user: None,
             sink: &mut self.sink,
             db,
             now_ms,
-            keys_ms: now_ms,
+            expiry_cutoff_ms: now_ms,
             version: 0,
-            rng: &mut self.draws,
+            rng: &mut self.rng,
             shard: self.id,
             shards: self.shards,
             resp3,
             is_memory_full: false,
             is_legacy: false,
-            publishes: true,
+            is_origin: true,
             in_script: false,
             reply_bytes_max: None,
-            census: None,
+            subscriber_counts: None,
         }
     }
 
-    /// Takes a message of another shard. What it set free goes on with [`Shard::go_on`].
-    pub fn take(&mut self, message: ShardMessage) {
+    /// Takes a message of another shard. What it set free goes on with [`Shard::resume`].
+    pub fn receive(&mut self, message: ShardMessage) {
         let was_held = self.held.is_some();
         match message {
             ShardMessage::Lend {
                 id,
                 from,
                 loan,
-                is_awaited,
+                has_waiters,
             } => {
-                let lent = (from, loan, is_awaited);
+                let lent = (from, loan, has_waiters);
                 self.loans.entry(id).or_default().push(lent);
             }
-            ShardMessage::Home {
+            ShardMessage::Return {
                 id,
                 through,
                 loan,
-                word,
+                update,
             } => {
-                self.take_home(id, through, loan);
-                self.waiting.hear(word);
+                self.restore_loan(id, through, loan);
+                self.waiting.receive_update(update);
             }
             ShardMessage::Results(results) => self.take_results(*results),
-            ShardMessage::Waiting(news) => self.waiting.take(news),
-            ShardMessage::Share {
+            ShardMessage::Waiting(wait_message) => self.waiting.receive(wait_message),
+            ShardMessage::PartialReply {
                 id,
                 reply,
-                has_called,
+                woke_waiters,
             } => {
-                self.shares.entry(id).or_default().push(reply);
-                if has_called {
+                self.partial_replies.entry(id).or_default().push(reply);
+                if woke_waiters {
                     self.waiting.holds.add(id);
                 }
             }
-            ShardMessage::Revised(catalog) => self.catalog = catalog,
+            ShardMessage::CatalogChanged(catalog) => self.catalog = catalog,
             ShardMessage::Release { id } => {
                 if self.held == Some(id) {
                     self.held = None;
@@ -404,9 +405,9 @@ impl Shard {
     }
 
     /// Runs deliveries, and the reads that were held, as far as they may now.
-    pub fn go_on(&mut self, now_ms: u64, host: &mut impl Host) {
+    pub fn resume(&mut self, now_ms: u64, host: &mut impl Host) {
         self.reply_to_splits(host);
-        self.take_news(host);
+        self.handle_wait_messages(host);
         self.run_held_reads(now_ms, host);
         self.run_fenced_reads(host);
         self.run_within_budget(host);
@@ -424,7 +425,7 @@ impl Shard {
             );
         }
         if let Some((_, spec)) = found
-            && let Some(name) = custom::lacking(spec, bytes)
+            && let Some(name) = custom::unregistered_name(spec, bytes)
         {
             self.fault = Some(format!(
                 "the log contains the custom command '{name}', which this application has not registered: \
@@ -437,10 +438,13 @@ impl Shard {
 
     /// Runs what is left of `delivery`. False when it waits for another shard.
     fn run_delivery(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
-        if !std::mem::replace(&mut self.cursor.has_begun, true) {
+        if !std::mem::replace(&mut self.cursor.has_started, true) {
             // The same for every shard: what the delivery itself changes counts from the next one on.
-            self.refuses = self.catalog.follows().then(|| self.catalog.version());
-            self.serves = self.catalog.is_partitioned().then(|| self.catalog.slots());
+            self.read_only_version = self
+                .catalog
+                .has_active_source()
+                .then(|| self.catalog.version());
+            self.served_slots = self.catalog.is_partitioned().then(|| self.catalog.slots());
         }
         if self.shards > 1 {
             return self.run_worklists(delivery, host);
@@ -448,7 +452,7 @@ impl Shard {
         while let Some(part) = delivery.parts.get(self.cursor.part) {
             let commands = &delivery.payload[part.commands.clone()];
             while let Some((caller, bytes)) = self.next(commands, part.local.as_deref()) {
-                if self.cursor.item.is_multiple_of(AHEAD) {
+                if self.cursor.item.is_multiple_of(PREFETCH_BATCH) {
                     self.prefetch(bytes);
                 }
                 let Some((head, spec)) = self.decode(bytes) else {
@@ -457,24 +461,25 @@ impl Shard {
                 if spec.id == DROPPED && !self.finish_drop(host) {
                     return false;
                 }
-                let place = (self.cursor.ordinal, self.cursor.writes);
-                let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
+                let ordinals = (self.cursor.ordinal, self.cursor.writes);
+                let command =
+                    Command::logged(delivery, part, ordinals, caller, (head, spec, bytes));
                 match self
-                    .serves
+                    .served_slots
                     .and_then(|slots| self.misplaced(&command, slots))
                 {
-                    Some(placed) => self.turn_away(&command, placed, host),
+                    Some(placement) => self.reject_misplaced(&command, placement, host),
                     None if self.is_refused(&command) => self.refuse(&command, host),
                     None => self.execute(&command, &mut [], host),
                 }
                 self.advance(head.length, caller.is_some_and(|caller| caller.read));
-                if host.is_turn_over() {
+                if host.should_yield() {
                     self.interrupted = true;
                     return false;
                 }
             }
             self.cursor = Cursor {
-                has_begun: true,
+                has_started: true,
                 part: self.cursor.part + 1,
                 ordinal: self.cursor.ordinal,
                 writes: self.cursor.writes,
@@ -499,7 +504,7 @@ impl Shard {
     fn next<'d>(
         &self,
         commands: &'d [u8],
-        local: Option<&'d Local>,
+        local: Option<&'d BatchOrigin>,
     ) -> Option<(Option<&'d Caller>, &'d [u8])> {
         let cursor = &self.cursor;
         match local {
@@ -533,7 +538,7 @@ impl Shard {
     /// Whether the command is a client's write while the cluster follows another server.
     #[inline]
     pub(super) fn is_refused(&self, command: &Command<'_>) -> bool {
-        self.refuses.is_some_and(|version| {
+        self.read_only_version.is_some_and(|version| {
             !command.caller.is_some_and(|caller| caller.read)
                 && is_refused_by_replica(command.spec, command.bytes, version)
         })
@@ -550,10 +555,10 @@ impl Shard {
         let mut spans = std::mem::take(&mut self.spans);
         let lent = mutation::args(bytes, head, &mut spans).is_some_and(|args| {
             let mut lent = false;
-            let reach = each_place(&self.catalog, spec, head.db, args, &mut |db, key| {
+            let scope = each_db_key(&self.catalog, spec, head.db, args, &mut |db, key| {
                 lent |= self.lent.contains(&KeyRef(db, key));
             });
-            lent || reach > Reach::Named
+            lent || scope > KeyScope::Named
         });
         self.spans = spans;
         lent
@@ -589,6 +594,6 @@ impl Shard {
 impl Shard {
     /// Takes what was written down since the last call, while the host asks for that.
     pub fn take_propagated(&mut self) -> Propagated {
-        std::mem::take(&mut self.sink.passed)
+        std::mem::take(&mut self.sink.propagated)
     }
 }

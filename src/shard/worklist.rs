@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::command::{Split, mutation};
-use crate::keyspace::AHEAD;
+use crate::keyspace::PREFETCH_BATCH;
 use crate::layout::Layout;
 use crate::slot::{Placement, shard_of};
 
@@ -60,7 +60,7 @@ impl Shard {
                 if self.held.is_some() {
                     return false;
                 }
-                if host.is_turn_over() {
+                if host.should_yield() {
                     self.interrupted = true;
                     return false;
                 }
@@ -72,7 +72,7 @@ impl Shard {
                 part: self.cursor.part + 1,
                 ordinal: self.cursor.ordinal + plan.commands,
                 writes: self.cursor.writes + plan.writes,
-                has_begun: true,
+                has_started: true,
                 ..Cursor::default()
             };
         }
@@ -81,13 +81,13 @@ impl Shard {
 
     /// Prefetches the keys of the next items. Returns how many items that were.
     fn prefetch_worklist(&self, delivery: &Delivery, part: &Part, plan: &Plan) -> usize {
-        let (mut keys, mut count, mut items) = ([(0, &[][..]); AHEAD], 0, 0);
+        let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH], 0, 0);
         for item in &plan.worklist(self.id)[self.cursor.item..] {
-            if count + PIECE_KEYS_AHEAD > AHEAD {
+            if count + PIECE_KEYS_AHEAD > PREFETCH_BATCH {
                 break;
             }
             items += 1;
-            if !matches!(item.work, Work::Whole | Work::Piece { .. }) {
+            if !matches!(item.work, Work::Unsplit | Work::Piece { .. }) {
                 continue;
             }
             let (_, bytes) = locate(delivery, part, item.ordinal, item.at);
@@ -125,7 +125,7 @@ impl Shard {
         host: &mut impl Host,
     ) -> Step {
         let id = (delivery.id, self.cursor.ordinal + item.ordinal);
-        if Some(id) <= self.passed {
+        if Some(id) <= self.skip_through {
             return Step::Done;
         }
         let is_confined = match item.work {
@@ -137,37 +137,37 @@ impl Shard {
         let may_need_all =
             matches!(item.work, Work::Script { .. } | Work::Unplanned) && !is_confined;
         if self.gathered.is_some() && !(may_need_all && self.continues_gathered(id)) {
-            self.give_back(None, host);
+            self.return_keyspaces(None, host);
         }
         // The shard that replies if the command is refused.
-        let leader = match item.work {
-            Work::Whole => self.id,
+        let replier = match item.work {
+            Work::Unsplit => self.id,
             Work::Script { home, .. } if is_confined => usize::from(home),
             Work::Piece { split, .. } => usize::from(plan.owners(&plan.splits[split as usize])[0]),
             Work::Loan { coordinator } => usize::from(coordinator),
             Work::Script { .. } | Work::Unplanned => 0,
         };
-        if is_confined && leader != self.id {
+        if is_confined && replier != self.id {
             return Step::Done;
         }
         let (caller, bytes) = locate(delivery, part, item.ordinal, item.at);
         let Some((head, spec)) = self.decode(bytes) else {
             return Step::Stalled;
         };
-        let place = (id.1, self.cursor.writes + item.writes);
-        let command = Command::logged(delivery, part, place, caller, (head, spec, bytes));
+        let ordinals = (id.1, self.cursor.writes + item.writes);
+        let command = Command::logged(delivery, part, ordinals, caller, (head, spec, bytes));
         let misplaced = self
-            .serves
+            .served_slots
             .and_then(|slots| self.misplaced(&command, slots));
         if misplaced.is_some() || self.is_refused(&command) {
             // One shard hands back all commands of a slot, so that they stay in order.
-            let leader = match misplaced {
+            let replier = match misplaced {
                 Some(Placement::Slot(slot)) => shard_of(slot, self.shards),
-                _ => leader,
+                _ => replier,
             };
             match misplaced {
-                _ if leader != self.id => {}
-                Some(placed) => self.turn_away(&command, placed, host),
+                _ if replier != self.id => {}
+                Some(placement) => self.reject_misplaced(&command, placement, host),
                 None => self.refuse(&command, host),
             }
             if matches!(item.work, Work::Piece { .. }) && caller.is_some() {
@@ -176,8 +176,8 @@ impl Shard {
             return Step::Done;
         }
         match item.work {
-            _ if may_need_all => return self.step_over_shards(&command, None, host),
-            Work::Loan { .. } => return self.step_over_shards(&command, Some(leader), host),
+            _ if may_need_all => return self.step_cross_shard(&command, None, host),
+            Work::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
             _ if !self.lent.is_empty() && self.touches_lent(bytes) => return Step::Stalled,
             Work::Piece { split, start, end } => {
                 let split = &plan.splits[split as usize];

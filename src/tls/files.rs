@@ -9,9 +9,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 /// A key that is encrypted and is none of PKCS #8.
-const OLD_ENCRYPTION: &str = "Proc-Type: 4,ENCRYPTED";
+const LEGACY_ENCRYPTION: &str = "Proc-Type: 4,ENCRYPTED";
 
-pub(super) fn at(path: &Path, error: &dyn std::fmt::Display) -> String {
+pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
@@ -21,9 +21,9 @@ pub(super) fn at(path: &Path, error: &dyn std::fmt::Display) -> String {
 /// What is wrong, with the file's name.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let found: Vec<_> = found.map_err(|error| at(path, &error))?;
+    let found: Vec<_> = found.map_err(|error| path_error(path, &error))?;
     if found.is_empty() {
-        return Err(at(path, &"no certificate"));
+        return Err(path_error(path, &"no certificate"));
     }
     Ok(found)
 }
@@ -32,17 +32,21 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 ///
 /// # Errors
 /// What is wrong, with the name of the file or the folder.
-pub fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, String> {
+pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, String> {
     let mut store = RootCertStore::empty();
     let mut add = |path: &Path, found: Vec<CertificateDer<'static>>| {
         let mut found = found.into_iter();
-        found.try_for_each(|one| store.add(one).map_err(|error| at(path, &error)))
+        found.try_for_each(|certificate| {
+            store
+                .add(certificate)
+                .map_err(|error| path_error(path, &error))
+        })
     };
     if let Some(file) = file {
         add(file, certificates(file)?)?;
     }
     if let Some(folder) = folder {
-        let items = fs::read_dir(folder).map_err(|error| at(folder, &error))?;
+        let items = fs::read_dir(folder).map_err(|error| path_error(folder, &error))?;
         let mut paths: Vec<PathBuf> = items.flatten().map(|item| item.path()).collect();
         paths.sort();
         for path in paths {
@@ -52,7 +56,7 @@ pub fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCer
             }
         }
         if store.is_empty() {
-            return Err(at(folder, &"no certificate in any of its files"));
+            return Err(path_error(folder, &"no certificate in any of its files"));
         }
     }
     Ok(store)
@@ -63,26 +67,28 @@ pub fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCer
 /// # Errors
 /// What is wrong, with the file's name.
 pub fn private_key(path: &Path, password: Option<&str>) -> Result<PrivateKeyDer<'static>, String> {
-    let text = fs::read(path).map_err(|error| at(path, &error))?;
+    let text = fs::read(path).map_err(|error| path_error(path, &error))?;
     if !contains(&text, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") {
-        if contains(&text, OLD_ENCRYPTION.as_bytes()) {
+        if contains(&text, LEGACY_ENCRYPTION.as_bytes()) {
             let advice = "legacy key encryption is not supported; convert it with 'openssl pkcs8 -topk8 -in KEY \
                  -out NEW'";
-            return Err(at(path, &advice));
+            return Err(path_error(path, &advice));
         }
-        return PrivateKeyDer::from_pem_slice(&text).map_err(|error| at(path, &error));
+        return PrivateKeyDer::from_pem_slice(&text).map_err(|error| path_error(path, &error));
     }
     let password =
-        password.ok_or_else(|| at(path, &"the key is encrypted: set tls-key-file-pass"))?;
+        password.ok_or_else(|| path_error(path, &"the key is encrypted: set tls-key-file-pass"))?;
     let text = String::from_utf8_lossy(&text);
     let section = text
         .find("-----BEGIN ENCRYPTED")
-        .map_or("", |begin| &text[begin..]);
-    let (_, document) = SecretDocument::from_pem(section).map_err(|error| at(path, &error))?;
-    let sealed = EncryptedPrivateKeyInfo::try_from(document.as_bytes());
-    let sealed = sealed.map_err(|error| at(path, &error))?;
-    let key = sealed.decrypt(password);
-    let key = key.map_err(|_| at(path, &"cannot decrypt the key with tls-key-file-pass"))?;
+        .map_or("", |start| &text[start..]);
+    let (_, document) =
+        SecretDocument::from_pem(section).map_err(|error| path_error(path, &error))?;
+    let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes());
+    let encrypted = encrypted.map_err(|error| path_error(path, &error))?;
+    let key = encrypted.decrypt(password);
+    let key =
+        key.map_err(|_| path_error(path, &"cannot decrypt the key with tls-key-file-pass"))?;
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
 

@@ -8,7 +8,7 @@ use rustls::unbuffered::{ConnectionState, UnbufferedStatus};
 
 use crate::limits::TLS_HANDSHAKE_BYTES_MAX;
 
-use super::session::{Session, append};
+use super::session::{Session, append_tls_data};
 
 /// A handshake that is not done.
 pub struct Handshake {
@@ -17,11 +17,11 @@ pub struct Handshake {
     /// To be sent, in order. Whoever sends it takes it out.
     pub outgoing: Vec<u8>,
     /// What the client has sent behind its part.
-    content: Vec<u8>,
+    plaintext: Vec<u8>,
     is_done: bool,
     has_failed: bool,
     /// The client has said that it sends nothing more.
-    has_left: bool,
+    peer_closed: bool,
 }
 
 impl Handshake {
@@ -33,10 +33,10 @@ impl Handshake {
             connection: connection.map_err(|error| error.to_string())?,
             incoming: Vec::new(),
             outgoing: Vec::new(),
-            content: Vec::new(),
+            plaintext: Vec::new(),
             is_done: false,
             has_failed: false,
-            has_left: false,
+            peer_closed: false,
         })
     }
 
@@ -44,58 +44,60 @@ impl Handshake {
     ///
     /// # Errors
     /// Why it ends here. The client is told by what is in [`Handshake::outgoing`].
-    pub fn take(&mut self, bytes: &[u8]) -> Result<bool, String> {
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<bool, String> {
         if self.has_failed {
             return Err("the handshake has already failed".into());
         }
         self.incoming.extend_from_slice(bytes);
-        let taken = self.go_on();
-        if taken.is_err() {
+        let result = self.advance();
+        if result.is_err() {
             self.has_failed = true;
             // The alert that says why. Asked once more for anything else, the library panics.
             let status = self.connection.process_tls_records(&mut self.incoming);
             if let Ok(ConnectionState::EncodeTlsData(data)) = status.state {
-                append(data, &mut self.outgoing);
+                append_tls_data(data, &mut self.outgoing);
             }
-        } else if self.incoming.len() + self.content.len() > TLS_HANDSHAKE_BYTES_MAX {
+        } else if self.incoming.len() + self.plaintext.len() > TLS_HANDSHAKE_BYTES_MAX {
             return Err("handshake messages are too long".into());
         }
-        taken
+        result
     }
 
-    fn go_on(&mut self) -> Result<bool, String> {
+    fn advance(&mut self) -> Result<bool, String> {
         loop {
             let UnbufferedStatus { mut discard, state } =
                 self.connection.process_tls_records(&mut self.incoming);
-            let mut goes_on = true;
+            let mut has_more = true;
             let mut failed = None;
             match state {
-                Ok(ConnectionState::EncodeTlsData(data)) => append(data, &mut self.outgoing),
+                Ok(ConnectionState::EncodeTlsData(data)) => {
+                    append_tls_data(data, &mut self.outgoing)
+                }
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                     while let Some(record) = traffic.next_record() {
                         match record {
                             Ok(record) => {
                                 discard += record.discard;
-                                self.content.extend_from_slice(record.payload);
+                                self.plaintext.extend_from_slice(record.payload);
                             }
                             Err(error) => failed = Some(error.to_string()),
                         }
                     }
                 }
-                Ok(ConnectionState::WriteTraffic(_)) => (self.is_done, goes_on) = (true, false),
-                Ok(ConnectionState::BlockedHandshake) => goes_on = false,
-                Ok(ConnectionState::PeerClosed) => self.has_left = true,
+                Ok(ConnectionState::WriteTraffic(_)) => (self.is_done, has_more) = (true, false),
+                Ok(ConnectionState::BlockedHandshake) => has_more = false,
+                Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                 Ok(_) => failed = Some("aborted by the client".into()),
                 Err(error) => failed = Some(error.to_string()),
             }
             self.incoming.drain(..discard.min(self.incoming.len()));
             match failed {
-                Some(why) => return Err(why),
-                None if self.has_left && self.connection.is_handshaking() => {
+                Some(reason) => return Err(reason),
+                None if self.peer_closed && self.connection.is_handshaking() => {
                     return Err("aborted by the client".into());
                 }
-                None if goes_on => {}
+                None if has_more => {}
                 None => return Ok(self.is_done),
             }
         }
@@ -107,6 +109,11 @@ impl Handshake {
     /// Where it is not done.
     pub fn into_session(self) -> Session {
         assert!(self.is_done, "no core takes part in a handshake");
-        Session::new(self.connection, self.incoming, self.content, self.has_left)
+        Session::new(
+            self.connection,
+            self.incoming,
+            self.plaintext,
+            self.peer_closed,
+        )
     }
 }

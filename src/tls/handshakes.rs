@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 
 use rustls::ServerConfig;
 
-use crate::limits::TLS_HANDSHAKE_MS;
-use crate::rt::{descriptor_budget, stand_back};
+use crate::limits::TLS_HANDSHAKE_TIMEOUT_MS;
+use crate::rt::{descriptor_budget, lower_priority};
 use crate::sync::Mutex;
 
 use super::{Handshake, Session, Settings};
 
 /// How often a handshake that failed is told of: a scanner begins thousands.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Takes a connection whose handshake is done.
-pub type Receiver = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
+pub type OnEstablished = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
 
 /// Gives clients' connections to the thread. Clones share it; it ends with the last of them.
 #[derive(Clone)]
@@ -29,20 +29,20 @@ pub struct Handshakes(Arc<Handle>);
 struct Handle {
     shared: Arc<Shared>,
     /// Wakes the thread.
-    bell: UnixStream,
+    wake_tx: UnixStream,
     /// The thread's end of it, until there is one.
-    heard: Mutex<Option<UnixStream>>,
+    wake_rx: Mutex<Option<UnixStream>>,
 }
 
-struct Shared(Mutex<Orders>);
+struct Shared(Mutex<Inbox>);
 
-struct Orders {
+struct Inbox {
     server: Arc<ServerConfig>,
     settings: Settings,
     /// The files are to be read again.
-    reads_again: bool,
-    new: Vec<(TcpStream, Receiver)>,
-    ends: bool,
+    needs_reload: bool,
+    accepted: Vec<(TcpStream, OnEstablished)>,
+    should_stop: bool,
 }
 
 impl Handshakes {
@@ -53,22 +53,22 @@ impl Handshakes {
     /// What is wrong with them.
     pub fn new(settings: Settings) -> Result<Handshakes, String> {
         let server = settings.server()?;
-        let (bell, heard) = UnixStream::pair().map_err(|error| error.to_string())?;
-        for end in [&bell, &heard] {
+        let (wake_tx, wake_rx) = UnixStream::pair().map_err(|error| error.to_string())?;
+        for end in [&wake_tx, &wake_rx] {
             end.set_nonblocking(true)
                 .map_err(|error| error.to_string())?;
         }
-        let orders = Orders {
+        let inbox = Inbox {
             server,
             settings,
-            reads_again: false,
-            new: Vec::new(),
-            ends: false,
+            needs_reload: false,
+            accepted: Vec::new(),
+            should_stop: false,
         };
         Ok(Handshakes(Arc::new(Handle {
-            shared: Arc::new(Shared(Mutex::new(orders))),
-            bell,
-            heard: Mutex::new(Some(heard)),
+            shared: Arc::new(Shared(Mutex::new(inbox))),
+            wake_tx,
+            wake_rx: Mutex::new(Some(wake_rx)),
         })))
     }
 
@@ -77,36 +77,41 @@ impl Handshakes {
     /// # Errors
     /// There can be no more threads.
     pub fn start(&self) -> io::Result<()> {
-        let heard = self.0.heard.lock().take();
-        if let Some(heard) = heard {
+        let wake_rx = self.0.wake_rx.lock().take();
+        if let Some(wake_rx) = wake_rx {
             let shared = self.0.shared.clone();
             let thread = std::thread::Builder::new().name("handshakes".into());
             thread.spawn(move || {
-                stand_back();
-                Greeter::new(shared, heard).run();
+                lower_priority();
+                HandshakeThread::new(shared, wake_rx).run();
             })?;
         }
         Ok(())
     }
 
-    /// Has a connection begin, whose socket does not block. `receiver` gets it where it does, on the thread.
-    pub fn begin(&self, socket: TcpStream, receiver: Receiver) {
-        self.0.shared.0.lock().new.push((socket, receiver));
+    /// Has a connection begin, whose socket does not block. `on_established` gets it where it does, on the thread.
+    pub fn submit(&self, socket: TcpStream, on_established: OnEstablished) {
+        self.0
+            .shared
+            .0
+            .lock()
+            .accepted
+            .push((socket, on_established));
         self.0.wake();
     }
 
     /// Has connections that begin from now on be greeted as these settings say. Those that are there stay.
     /// Where the files are wrong, the log says so and everything stays as it was.
-    pub fn follow(&self, settings: Settings) {
-        let mut orders = self.0.shared.0.lock();
-        (orders.settings, orders.reads_again) = (settings, true);
-        drop(orders);
+    pub fn reconfigure(&self, settings: Settings) {
+        let mut inbox = self.0.shared.0.lock();
+        (inbox.settings, inbox.needs_reload) = (settings, true);
+        drop(inbox);
         self.0.wake();
     }
 
     /// The same with the settings of before: the files may be others.
-    pub fn read_again(&self) {
-        self.0.shared.0.lock().reads_again = true;
+    pub fn reload(&self) {
+        self.0.shared.0.lock().needs_reload = true;
         self.0.wake();
     }
 }
@@ -114,39 +119,39 @@ impl Handshakes {
 impl Handle {
     fn wake(&self) {
         // Where it is full, the thread has enough to be woken by.
-        let _ = (&self.bell).write(&[0]);
+        let _ = (&self.wake_tx).write(&[0]);
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.0.lock().ends = true;
+        self.shared.0.lock().should_stop = true;
         self.wake();
     }
 }
 
 /// A connection that begins.
-struct Guest {
+struct PendingHandshake {
     socket: TcpStream,
     handshake: Handshake,
-    receiver: Receiver,
+    on_established: OnEstablished,
     sent: usize,
     is_done: bool,
-    until: Instant,
+    deadline: Instant,
 }
 
 /// What became of a connection that could go on.
 enum Progress {
-    Waits,
+    Pending,
     Done,
 }
 
-impl Guest {
+impl PendingHandshake {
     /// Goes on as far as it can without waiting.
     ///
     /// # Errors
     /// Why it ends.
-    fn go_on(&mut self) -> Result<Progress, String> {
+    fn advance(&mut self) -> Result<Progress, String> {
         let mut bytes = [0; 16 * 1024];
         loop {
             self.send().map_err(|error| error.to_string())?;
@@ -154,21 +159,21 @@ impl Guest {
             if self.is_done || !is_sent {
                 return Ok(match self.is_done && is_sent {
                     true => Progress::Done,
-                    false => Progress::Waits,
+                    false => Progress::Pending,
                 });
             }
             match self.socket.read(&mut bytes) {
                 Ok(0) => return Err("the client disconnected".into()),
-                Ok(count) => match self.handshake.take(&bytes[..count]) {
+                Ok(count) => match self.handshake.receive(&bytes[..count]) {
                     Ok(is_done) => self.is_done = is_done,
-                    Err(why) => {
+                    Err(reason) => {
                         // The client hears why, as far as that goes without waiting.
                         let _ = self.send();
-                        return Err(why);
+                        return Err(reason);
                     }
                 },
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Ok(Progress::Waits);
+                    return Ok(Progress::Pending);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.to_string()),
@@ -200,141 +205,151 @@ impl Guest {
 }
 
 /// The thread's own.
-struct Greeter {
+struct HandshakeThread {
     shared: Arc<Shared>,
-    heard: UnixStream,
+    wake_rx: UnixStream,
     server: Arc<ServerConfig>,
     /// In the order in which they came.
-    guests: Vec<Guest>,
-    told: Option<Instant>,
-    untold: u64,
+    pending: Vec<PendingHandshake>,
+    logged_at: Option<Instant>,
+    unlogged: u64,
 }
 
-impl Greeter {
-    fn new(shared: Arc<Shared>, heard: UnixStream) -> Greeter {
+impl HandshakeThread {
+    fn new(shared: Arc<Shared>, wake_rx: UnixStream) -> HandshakeThread {
         let server = shared.0.lock().server.clone();
-        Greeter {
+        HandshakeThread {
             shared,
-            heard,
+            wake_rx,
             server,
-            guests: Vec::new(),
-            told: None,
-            untold: 0,
+            pending: Vec::new(),
+            logged_at: None,
+            unlogged: 0,
         }
     }
 
     fn run(&mut self) {
-        while self.take_orders() {
+        while self.drain_inbox() {
             let mut polled = vec![libc::pollfd {
-                fd: self.heard.as_raw_fd(),
+                fd: self.wake_rx.as_raw_fd(),
                 events: libc::POLLIN,
                 revents: 0,
             }];
-            polled.extend(self.guests.iter().map(|guest| libc::pollfd {
-                fd: guest.socket.as_raw_fd(),
-                events: guest.events(),
+            polled.extend(self.pending.iter().map(|connection| libc::pollfd {
+                fd: connection.socket.as_raw_fd(),
+                events: connection.events(),
                 revents: 0,
             }));
-            let first = self.guests.first().map(|guest| guest.until);
-            let wait = first.map(|until| until.saturating_duration_since(Instant::now()));
+            let first = self.pending.first().map(|connection| connection.deadline);
+            let wait = first.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let wait_ms = wait.map_or(-1, |wait| wait.as_millis() as i32 + 1);
             // SAFETY: the array is whole and of the length given; its descriptors are open.
             let ready = unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as u64, wait_ms) };
             let is_ready = |polled: &libc::pollfd| ready > 0 && polled.revents != 0;
             if is_ready(&polled[0]) {
                 let mut bytes = [0; 256];
-                while (&self.heard).read(&mut bytes).is_ok_and(|count| count > 0) {}
+                while (&self.wake_rx)
+                    .read(&mut bytes)
+                    .is_ok_and(|count| count > 0)
+                {}
             }
             let ready: Vec<bool> = polled[1..].iter().map(is_ready).collect();
-            self.go_on(&ready);
+            self.advance_all(&ready);
         }
     }
 
     /// Goes on with those whose sockets are ready, and ends those who take too long.
-    fn go_on(&mut self, ready: &[bool]) {
+    fn advance_all(&mut self, ready: &[bool]) {
         let now = Instant::now();
-        let guests = std::mem::take(&mut self.guests);
-        for (mut guest, is_ready) in guests.into_iter().zip(ready) {
+        let pending = std::mem::take(&mut self.pending);
+        for (mut connection, is_ready) in pending.into_iter().zip(ready) {
             let progress = match is_ready {
-                _ if guest.until <= now => Err("timed out".into()),
-                true => guest.go_on(),
-                false => Ok(Progress::Waits),
+                _ if connection.deadline <= now => Err("timed out".into()),
+                true => connection.advance(),
+                false => Ok(Progress::Pending),
             };
-            self.settle(guest, progress);
+            self.handle_progress(connection, progress);
         }
     }
 
-    fn settle(&mut self, guest: Guest, progress: Result<Progress, String>) {
+    fn handle_progress(
+        &mut self,
+        connection: PendingHandshake,
+        progress: Result<Progress, String>,
+    ) {
         match progress {
-            Ok(Progress::Waits) => self.guests.push(guest),
+            Ok(Progress::Pending) => self.pending.push(connection),
             Ok(Progress::Done) => {
-                let session = Box::new(guest.handshake.into_session());
-                (guest.receiver)(guest.socket, session);
+                let session = Box::new(connection.handshake.into_session());
+                (connection.on_established)(connection.socket, session);
             }
-            Err(why) => self.tell(guest.socket.peer_addr().ok(), &why),
+            Err(reason) => self.log_failure(connection.socket.peer_addr().ok(), &reason),
         }
     }
 
     /// Takes what others want. Answers whether the thread goes on.
-    fn take_orders(&mut self) -> bool {
-        let mut orders = self.shared.0.lock();
-        let new = std::mem::take(&mut orders.new);
-        let reads_again = std::mem::take(&mut orders.reads_again);
-        let (settings, ends) = (orders.settings.clone(), orders.ends);
-        drop(orders);
-        if reads_again {
+    fn drain_inbox(&mut self) -> bool {
+        let mut inbox = self.shared.0.lock();
+        let accepted = std::mem::take(&mut inbox.accepted);
+        let needs_reload = std::mem::take(&mut inbox.needs_reload);
+        let (settings, should_stop) = (inbox.settings.clone(), inbox.should_stop);
+        drop(inbox);
+        if needs_reload {
             match settings.server() {
                 Ok(server) => {
                     self.server = server;
                     tracing::info!("TLS certificates for clients reloaded");
                 }
-                Err(why) => {
-                    tracing::error!("TLS reload failed; keeping the old certificate: {why}")
+                Err(reason) => {
+                    tracing::error!("TLS reload failed; keeping the old certificate: {reason}")
                 }
             }
         }
-        for (socket, receiver) in new {
-            self.greet(socket, receiver);
+        for (socket, on_established) in accepted {
+            self.start_handshake(socket, on_established);
         }
-        !ends
+        !should_stop
     }
 
-    fn greet(&mut self, socket: TcpStream, receiver: Receiver) {
+    fn start_handshake(&mut self, socket: TcpStream, on_established: OnEstablished) {
         let handshake = match Handshake::new(self.server.clone()) {
             Ok(handshake) => handshake,
-            Err(why) => return self.tell(None, &why),
+            Err(reason) => return self.log_failure(None, &reason),
         };
-        if self.guests.len() >= descriptor_budget().tls_handshakes() {
+        if self.pending.len() >= descriptor_budget().tls_handshakes() {
             // Who says nothing keeps nobody out.
-            let oldest = self.guests.remove(0);
-            self.tell(
+            let oldest = self.pending.remove(0);
+            self.log_failure(
                 oldest.socket.peer_addr().ok(),
                 "too many concurrent handshakes",
             );
         }
-        let mut guest = Guest {
+        let mut connection = PendingHandshake {
             socket,
             handshake,
-            receiver,
+            on_established,
             sent: 0,
             is_done: false,
-            until: Instant::now() + Duration::from_millis(TLS_HANDSHAKE_MS),
+            deadline: Instant::now() + Duration::from_millis(TLS_HANDSHAKE_TIMEOUT_MS),
         };
-        let progress = guest.go_on();
-        self.settle(guest, progress);
+        let progress = connection.advance();
+        self.handle_progress(connection, progress);
     }
 
-    fn tell(&mut self, client: Option<SocketAddr>, why: &str) {
-        if self.told.is_some_and(|told| told.elapsed() < TOLD_EVERY) {
-            self.untold += 1;
+    fn log_failure(&mut self, client: Option<SocketAddr>, reason: &str) {
+        if self
+            .logged_at
+            .is_some_and(|logged_at| logged_at.elapsed() < LOG_INTERVAL)
+        {
+            self.unlogged += 1;
             return;
         }
         let client = client.map_or_else(|| "a client".into(), |client| client.to_string());
-        let others = match std::mem::take(&mut self.untold) {
+        let others = match std::mem::take(&mut self.unlogged) {
             0 => String::new(),
             count => format!("; {count} earlier failures were not logged"),
         };
-        tracing::warn!("TLS handshake with {client} failed: {why}{others}");
-        self.told = Some(Instant::now());
+        tracing::warn!("TLS handshake with {client} failed: {reason}{others}");
+        self.logged_at = Some(Instant::now());
     }
 }

@@ -26,9 +26,9 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use files::{authorities, certificates, private_key};
+pub use files::{certificates, private_key, root_store};
 pub use handshake::Handshake;
 pub use handshakes::Handshakes;
-pub use outgoing::{Shown, client, client_without_authorities};
+pub use outgoing::{ClientIdentity, client, client_without_roots};
 pub use session::Session;
 pub use settings::Settings;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::files::{at, authorities, certificates, private_key};
+use super::files::{certificates, path_error, private_key, root_store};
 
 /// A certificate that is shown, with its key and the key's password.
-pub struct Shown<'p> {
+pub struct ClientIdentity<'p> {
     pub certificate: &'p Path,
     pub key: &'p Path,
     pub password: Option<&'p str>,
@@ -23,51 +23,51 @@ pub struct Shown<'p> {
 pub fn client(
     file: Option<&Path>,
     folder: Option<&Path>,
-    shown: Option<Shown<'_>>,
+    identity: Option<ClientIdentity<'_>>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let authorities = match (file, folder) {
-        (None, None) => system_authorities()?,
-        _ => authorities(file, folder)?,
+    let roots = match (file, folder) {
+        (None, None) => system_roots()?,
+        _ => root_store(file, folder)?,
     };
-    configure(authorities, shown)
+    configure(roots, identity)
 }
 
 /// A configuration that trusts no server, for a client that makes only plain connections.
 ///
 /// # Errors
 /// As [`client`].
-pub fn client_without_authorities() -> Result<Arc<ClientConfig>, String> {
+pub fn client_without_roots() -> Result<Arc<ClientConfig>, String> {
     configure(RootCertStore::empty(), None)
 }
 
 /// The system's certificate store, or what `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
-fn system_authorities() -> Result<RootCertStore, String> {
+fn system_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates(found.certs);
     if store.is_empty() {
-        let why = found.errors.first().map(|error| format!(": {error}"));
-        let why = why.unwrap_or_default();
-        return Err(format!("the system's certificate store is empty{why}"));
+        let reason = found.errors.first().map(|error| format!(": {error}"));
+        let reason = reason.unwrap_or_default();
+        return Err(format!("the system's certificate store is empty{reason}"));
     }
     Ok(store)
 }
 
 fn configure(
-    authorities: RootCertStore,
-    shown: Option<Shown<'_>>,
+    roots: RootCertStore,
+    identity: Option<ClientIdentity<'_>>,
 ) -> Result<Arc<ClientConfig>, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
-    let builder = builder.with_root_certificates(authorities);
-    Ok(Arc::new(match shown {
+    let builder = builder.with_root_certificates(roots);
+    Ok(Arc::new(match identity {
         None => builder.with_no_client_auth(),
-        Some(shown) => {
-            let chain = certificates(shown.certificate)?;
-            let key = private_key(shown.key, shown.password)?;
+        Some(identity) => {
+            let chain = certificates(identity.certificate)?;
+            let key = private_key(identity.key, identity.password)?;
             let built = builder.with_client_auth_cert(chain, key);
-            built.map_err(|error| at(shown.certificate, &error))?
+            built.map_err(|error| path_error(identity.certificate, &error))?
         }
     }))
 }

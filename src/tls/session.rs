@@ -7,7 +7,7 @@ use rustls::unbuffered::{
 
 /// Bytes of content in a record at most, and what stands around them at most.
 const RECORD_BYTES: usize = 16 * 1024;
-const AROUND_BYTES: usize = 64;
+const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// A connection's keys, and what is left of the records that came.
 pub struct Session {
@@ -15,10 +15,10 @@ pub struct Session {
     /// The begin of a record that has not come whole.
     incomplete: Vec<u8>,
     /// What came with the end of the handshake.
-    early: Vec<u8>,
+    initial_data: Vec<u8>,
     /// What TLS itself has to say, sealed: it goes out with what is sent next.
     outgoing: Vec<u8>,
-    has_left: bool,
+    peer_closed: bool,
     has_failed: bool,
 }
 
@@ -26,27 +26,27 @@ impl Session {
     pub(super) fn new(
         connection: UnbufferedServerConnection,
         incomplete: Vec<u8>,
-        early: Vec<u8>,
-        has_left: bool,
+        initial_data: Vec<u8>,
+        peer_closed: bool,
     ) -> Session {
         Session {
             connection,
             incomplete,
-            early,
+            initial_data,
             outgoing: Vec::new(),
-            has_left,
+            peer_closed,
             has_failed: false,
         }
     }
 
     /// What the client sent with the end of its handshake, opened. Once.
-    pub fn take_early(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.early)
+    pub fn take_initial_data(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.initial_data)
     }
 
     /// Whether the client has said that it sends nothing more.
-    pub fn has_left(&self) -> bool {
-        self.has_left
+    pub fn peer_closed(&self) -> bool {
+        self.peer_closed
     }
 
     /// Bytes of memory besides its fixed size.
@@ -54,23 +54,27 @@ impl Session {
         self.incomplete.capacity() + self.outgoing.capacity()
     }
 
-    /// Opens what came, in place, and has `take` look at the content of each record. O(bytes).
+    /// Opens what came, in place, and has `on_plaintext` look at the content of each record. O(bytes).
     ///
     /// # Errors
     /// It was no TLS, or somebody has changed it: the connection is of no use any more.
     #[inline]
-    pub fn open(&mut self, came: &mut [u8], mut take: impl FnMut(&[u8])) -> Result<(), String> {
+    pub fn decrypt(
+        &mut self,
+        received: &mut [u8],
+        mut on_plaintext: impl FnMut(&[u8]),
+    ) -> Result<(), String> {
         if self.has_failed {
             return Err("the connection has already failed".into());
         }
         if self.incomplete.is_empty() {
-            let used = self.open_records(came, &mut take)?;
-            self.incomplete.extend_from_slice(&came[used..]);
+            let used = self.decrypt_records(received, &mut on_plaintext)?;
+            self.incomplete.extend_from_slice(&received[used..]);
             return Ok(());
         }
         let mut records = std::mem::take(&mut self.incomplete);
-        records.extend_from_slice(came);
-        let used = self.open_records(&mut records, &mut take)?;
+        records.extend_from_slice(received);
+        let used = self.decrypt_records(&mut records, &mut on_plaintext)?;
         records.drain(..used);
         if !records.is_empty() {
             self.incomplete = records;
@@ -80,10 +84,10 @@ impl Session {
 
     /// Answers how many bytes are done with. The library is shown no more of them behind an error: it would
     /// panic.
-    fn open_records(
+    fn decrypt_records(
         &mut self,
         records: &mut [u8],
-        take: &mut impl FnMut(&[u8]),
+        on_plaintext: &mut impl FnMut(&[u8]),
     ) -> Result<usize, String> {
         let mut used = 0;
         self.has_failed = true;
@@ -95,12 +99,12 @@ impl Session {
                     while let Some(record) = traffic.next_record() {
                         let record = record.map_err(|error| error.to_string())?;
                         discard += record.discard;
-                        take(record.payload);
+                        on_plaintext(record.payload);
                     }
                 }
-                ConnectionState::EncodeTlsData(data) => append(data, &mut self.outgoing),
+                ConnectionState::EncodeTlsData(data) => append_tls_data(data, &mut self.outgoing),
                 ConnectionState::TransmitTlsData(data) => data.done(),
-                ConnectionState::PeerClosed => self.has_left = true,
+                ConnectionState::PeerClosed => self.peer_closed = true,
                 // Nothing more of it is complete.
                 _ => {
                     self.has_failed = false;
@@ -111,28 +115,28 @@ impl Session {
         }
     }
 
-    /// Appends `content` to `sealed`, as the client is to get it. O(bytes).
+    /// Appends `plaintext` to `out`, as the client is to get it. O(bytes).
     ///
     /// # Errors
     /// Nothing can be sent any more.
     #[inline]
-    pub fn seal(&mut self, content: &[u8], sealed: &mut Vec<u8>) -> Result<(), String> {
+    pub fn encrypt(&mut self, plaintext: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         if self.has_failed {
             return Err("the connection has already failed".into());
         }
-        sealed.append(&mut self.outgoing);
-        let records = content.len() / RECORD_BYTES + 1;
-        let mut room = content.len() + records * AROUND_BYTES;
-        self.write(sealed, |traffic, sealed| {
-            let begin = sealed.len();
+        out.append(&mut self.outgoing);
+        let records = plaintext.len() / RECORD_BYTES + 1;
+        let mut capacity = plaintext.len() + records * RECORD_OVERHEAD_BYTES;
+        self.write(out, |traffic, out| {
+            let start = out.len();
             loop {
-                sealed.resize(begin + room, 0);
-                match traffic.encrypt(content, &mut sealed[begin..]) {
+                out.resize(start + capacity, 0);
+                match traffic.encrypt(plaintext, &mut out[start..]) {
                     Ok(written) => {
-                        sealed.truncate(begin + written);
+                        out.truncate(start + written);
                         return Ok(());
                     }
-                    Err(EncryptError::InsufficientSize(size)) => room = size.required_size,
+                    Err(EncryptError::InsufficientSize(size)) => capacity = size.required_size,
                     Err(error) => return Err(error.to_string()),
                 }
             }
@@ -140,30 +144,30 @@ impl Session {
     }
 
     /// The last word of a connection that ends: the client knows by it that nothing was cut off.
-    pub fn farewell(&mut self) -> Vec<u8> {
+    pub fn close_notify(&mut self) -> Vec<u8> {
         if self.has_failed {
             return Vec::new();
         }
-        let mut word = std::mem::take(&mut self.outgoing);
-        let written = self.write(&mut word, |traffic, word| {
-            let begin = word.len();
-            word.resize(begin + 2 * AROUND_BYTES, 0);
-            let written = traffic.queue_close_notify(&mut word[begin..]);
-            word.truncate(begin + written.unwrap_or(0));
+        let mut alert = std::mem::take(&mut self.outgoing);
+        let written = self.write(&mut alert, |traffic, alert| {
+            let start = alert.len();
+            alert.resize(start + 2 * RECORD_OVERHEAD_BYTES, 0);
+            let written = traffic.queue_close_notify(&mut alert[start..]);
+            alert.truncate(start + written.unwrap_or(0));
             Ok(())
         });
         // One that is broken has none.
         if written.is_err() {
-            word.clear();
+            alert.clear();
         }
-        word
+        alert
     }
 
     /// Has `write` write once that may be done. The library wants to see what is incomplete: it may count on a
     /// part of it.
     fn write(
         &mut self,
-        sealed: &mut Vec<u8>,
+        out: &mut Vec<u8>,
         write: impl FnOnce(
             &mut WriteTraffic<'_, ServerConnectionData>,
             &mut Vec<u8>,
@@ -173,12 +177,12 @@ impl Session {
         loop {
             let UnbufferedStatus { discard, state } =
                 self.connection.process_tls_records(&mut self.incomplete);
-            let ended = match state {
+            let outcome = match state {
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
-                    write.take().map(|write| write(&mut traffic, sealed))
+                    write.take().map(|write| write(&mut traffic, out))
                 }
                 Ok(ConnectionState::EncodeTlsData(data)) => {
-                    append(data, sealed);
+                    append_tls_data(data, out);
                     None
                 }
                 Ok(ConnectionState::TransmitTlsData(data)) => {
@@ -186,14 +190,14 @@ impl Session {
                     None
                 }
                 Ok(ConnectionState::PeerClosed) => {
-                    self.has_left = true;
+                    self.peer_closed = true;
                     None
                 }
                 Ok(_) => Some(Err("the connection is closed".into())),
                 Err(error) => Some(Err(error.to_string())),
             };
             self.incomplete.drain(..discard);
-            if let Some(result) = ended {
+            if let Some(result) = outcome {
                 self.has_failed = result.is_err();
                 return result;
             }
@@ -202,20 +206,23 @@ impl Session {
 }
 
 /// Appends what TLS itself has to say.
-pub(super) fn append(mut data: EncodeTlsData<'_, ServerConnectionData>, out: &mut Vec<u8>) {
-    let begin = out.len();
-    let mut room = RECORD_BYTES;
+pub(super) fn append_tls_data(
+    mut data: EncodeTlsData<'_, ServerConnectionData>,
+    out: &mut Vec<u8>,
+) {
+    let start = out.len();
+    let mut capacity = RECORD_BYTES;
     loop {
-        out.resize(begin + room, 0);
-        let written = match data.encode(&mut out[begin..]) {
+        out.resize(start + capacity, 0);
+        let written = match data.encode(&mut out[start..]) {
             Err(EncodeError::InsufficientSize(size)) => {
-                room = size.required_size;
+                capacity = size.required_size;
                 continue;
             }
             // Said already.
             Err(EncodeError::AlreadyEncoded) => 0,
             Ok(written) => written,
         };
-        return out.truncate(begin + written);
+        return out.truncate(start + written);
     }
 }

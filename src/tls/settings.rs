@@ -14,7 +14,7 @@ use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, SupportedProtocolV
 use crate::config::Config;
 use crate::limits::TLS_SESSIONS_MAX;
 
-use super::files::{at, authorities, certificates, private_key};
+use super::files::{certificates, path_error, private_key, root_store};
 
 /// What the directives `tls-..` say, but for the port.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,23 +22,23 @@ pub struct Settings {
     certificate: PathBuf,
     key: PathBuf,
     key_password: Option<String>,
-    authorities_file: Option<PathBuf>,
-    authorities_folder: Option<PathBuf>,
-    clients: Clients,
+    ca_file: Option<PathBuf>,
+    ca_dir: Option<PathBuf>,
+    client_auth: ClientAuth,
     /// Words like `TLSv1.3`; empty: all that are safe.
     protocols: String,
     /// Names of the ciphers of TLS 1.2 and of TLS 1.3, with colons between; empty: all that are safe.
     ciphers: [String; 2],
-    keeps_sessions: bool,
+    caches_sessions: bool,
 }
 
 /// Whether clients have to show a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Clients {
-    Prove,
+enum ClientAuth {
+    Required,
     /// Whoever shows one has to show one that is good.
-    MayProve,
-    Unknown,
+    Optional,
+    Disabled,
 }
 
 impl Settings {
@@ -49,31 +49,31 @@ impl Settings {
             certificate: texts.certificate.into(),
             key: texts.key.into(),
             key_password: texts.key_password.map(Into::into),
-            authorities_file: path(texts.authorities_file),
-            authorities_folder: path(texts.authorities_folder),
-            clients: match texts.clients_prove {
-                "no" => Clients::Unknown,
-                "optional" => Clients::MayProve,
-                _ => Clients::Prove,
+            ca_file: path(texts.ca_file),
+            ca_dir: path(texts.ca_dir),
+            client_auth: match texts.auth_clients {
+                "no" => ClientAuth::Disabled,
+                "optional" => ClientAuth::Optional,
+                _ => ClientAuth::Required,
             },
             protocols: texts.protocols.into(),
             ciphers: [texts.ciphers.into(), texts.cipher_suites.into()],
-            keeps_sessions: texts.keeps_sessions,
+            caches_sessions: texts.session_caching,
         }
     }
 
     /// The same for who proves himself by a password instead of a certificate.
     pub fn without_client_certificates(self) -> Settings {
         Settings {
-            clients: Clients::Unknown,
+            client_auth: ClientAuth::Disabled,
             ..self
         }
     }
 
     /// When the files of the certificate and of its key were changed last.
-    pub fn changed(&self) -> [Option<SystemTime>; 2] {
-        let changed = |path: &PathBuf| std::fs::metadata(path).ok()?.modified().ok();
-        [changed(&self.certificate), changed(&self.key)]
+    pub fn modified_times(&self) -> [Option<SystemTime>; 2] {
+        let modified = |path: &PathBuf| std::fs::metadata(path).ok()?.modified().ok();
+        [modified(&self.certificate), modified(&self.key)]
     }
 
     /// Reads the files. Blocks.
@@ -89,9 +89,9 @@ impl Settings {
         let verifier = self.verifier(&provider)?;
         let chain = certificates(&self.certificate)?;
         let key = private_key(&self.key, self.key_password.as_deref())?;
-        let wrong = |error: rustls::Error| at(&self.certificate, &error);
+        let invalid = |error: rustls::Error| path_error(&self.certificate, &error);
         let builder = ServerConfig::builder_with_provider(provider);
-        let builder = builder.with_protocol_versions(&versions).map_err(wrong)?;
+        let builder = builder.with_protocol_versions(&versions).map_err(invalid)?;
         let builder = match verifier {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
@@ -100,16 +100,16 @@ impl Settings {
         let mut server = server.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 let key = self.key.display();
-                at(
+                path_error(
                     &self.certificate,
                     &format!("the key in {key} does not match the certificate"),
                 )
             }
-            error => wrong(error),
+            error => invalid(error),
         })?;
-        match self.keeps_sessions {
+        match self.caches_sessions {
             true => {
-                server.ticketer = Ticketer::new().map_err(wrong)?;
+                server.ticketer = Ticketer::new().map_err(invalid)?;
                 server.session_storage = ServerSessionMemoryCache::new(TLS_SESSIONS_MAX);
             }
             false => {
@@ -124,22 +124,24 @@ impl Settings {
         &self,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
-        if self.clients == Clients::Unknown {
+        if self.client_auth == ClientAuth::Disabled {
             return Ok(None);
         }
-        let (file, folder) = (&self.authorities_file, &self.authorities_folder);
-        let Some(shown) = file.as_ref().or(folder.as_ref()) else {
+        let (file, folder) = (&self.ca_file, &self.ca_dir);
+        let Some(ca_path) = file.as_ref().or(folder.as_ref()) else {
             let text = "client certificates are required, but no CA is configured: set tls-ca-cert-file or \
                  tls-ca-cert-dir, or tls-auth-clients no";
             return Err(text.into());
         };
-        let authorities = Arc::new(authorities(file.as_deref(), folder.as_deref())?);
-        let builder = WebPkiClientVerifier::builder_with_provider(authorities, provider.clone());
-        let builder = match self.clients {
-            Clients::MayProve => builder.allow_unauthenticated(),
+        let roots = Arc::new(root_store(file.as_deref(), folder.as_deref())?);
+        let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+        let builder = match self.client_auth {
+            ClientAuth::Optional => builder.allow_unauthenticated(),
             _ => builder,
         };
-        let verifier = builder.build().map_err(|error| at(shown, &error))?;
+        let verifier = builder
+            .build()
+            .map_err(|error| path_error(ca_path, &error))?;
         Ok(Some(verifier))
     }
 
@@ -149,37 +151,37 @@ impl Settings {
         versions: &[&'static SupportedProtocolVersion],
     ) -> Result<CryptoProvider, String> {
         let mut provider = default_provider();
-        for (of, asked) in [&TLS12, &TLS13].into_iter().zip(&self.ciphers) {
-            let asked: Vec<&str> = asked
+        for (version, requested) in [&TLS12, &TLS13].into_iter().zip(&self.ciphers) {
+            let requested: Vec<&str> = requested
                 .split([':', ',', ' '])
                 .filter(|one| !one.is_empty())
                 .collect();
             // `DEFAULT:!MEDIUM`: nothing weak is there.
-            let names_none = asked.iter().all(|one| is_class(one));
-            if names_none || !versions.contains(&of) {
+            let only_classes = requested.iter().all(|one| is_class(one));
+            if only_classes || !versions.contains(&version) {
                 continue;
             }
-            let is_of = |suite: &SupportedCipherSuite| suite.version() == of;
-            let is_asked = |suite: &SupportedCipherSuite| asked.contains(&name_of(suite));
+            let has_version = |suite: &SupportedCipherSuite| suite.version() == version;
+            let is_requested = |suite: &SupportedCipherSuite| requested.contains(&name_of(suite));
             if !provider
                 .cipher_suites
                 .iter()
-                .any(|one| is_of(one) && is_asked(one))
+                .any(|one| has_version(one) && is_requested(one))
             {
-                let there = provider
+                let supported = provider
                     .cipher_suites
                     .iter()
-                    .filter(|one| is_of(one))
+                    .filter(|one| has_version(one))
                     .map(name_of);
-                let there = there.collect::<Vec<_>>().join(":");
-                let asked = asked.join(":");
+                let supported = supported.collect::<Vec<_>>().join(":");
+                let requested = requested.join(":");
                 return Err(format!(
-                    "no supported cipher in '{asked}'; supported: {there}"
+                    "no supported cipher in '{requested}'; supported: {supported}"
                 ));
             }
             provider
                 .cipher_suites
-                .retain(|one| !is_of(one) || is_asked(one));
+                .retain(|one| !has_version(one) || is_requested(one));
         }
         Ok(provider)
     }

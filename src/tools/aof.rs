@@ -4,17 +4,21 @@ use std::io::Read;
 
 use crate::resp::{Args, Decoded, Decoder};
 
-use super::pieces::{Each, Piece};
+use super::records::{InputRecord, RecordVisitor};
 
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// Calls `each` with the commands, without `MULTI` and `EXEC`. `position` is the file offset at which `file` begins.
+/// Calls `visit` with the commands, without `MULTI` and `EXEC`. `position` is the file offset at which `file` begins.
 /// Returns the offset of its end.
 ///
 /// # Errors
-/// The file is damaged, with the offset; or those of `each`.
-pub fn each_command(file: impl Read, position: u64, each: &mut Each<'_>) -> Result<u64, String> {
+/// The file is damaged, with the offset; or those of `visit`.
+pub fn each_command(
+    file: impl Read,
+    position: u64,
+    visit: &mut RecordVisitor<'_>,
+) -> Result<u64, String> {
     let mut reader = Reader {
         file,
         buffer: Vec::new(),
@@ -22,7 +26,7 @@ pub fn each_command(file: impl Read, position: u64, each: &mut Each<'_>) -> Resu
         position,
         decoder: Decoder::default(),
     };
-    let ending = loop {
+    let truncation = loop {
         let Some(mut length) = reader.decode(0)? else {
             break "unexpected end of file inside a command";
         };
@@ -32,14 +36,16 @@ pub fn each_command(file: impl Read, position: u64, each: &mut Each<'_>) -> Resu
                 Some((_, true)) => {}
                 Some((end, false)) => length = end,
             },
-            Some(args) if !args.is(0, "exec") => each(Piece::Command(args), reader.position)?,
+            Some(args) if !args.is(0, "exec") => {
+                visit(InputRecord::Command(args), reader.position)?
+            }
             _ => {}
         }
         reader.start += length;
         reader.position += length as u64;
     };
     if reader.start < reader.buffer.len() {
-        each(Piece::Truncated(ending), reader.position)?;
+        visit(InputRecord::Truncated(truncation), reader.position)?;
     }
     Ok(reader.position)
 }
@@ -59,9 +65,9 @@ impl<R: Read> Reader<R> {
     fn decode(&mut self, ahead: usize) -> Result<Option<usize>, String> {
         loop {
             let rest = &self.buffer[self.start + ahead..];
-            let damaged = |why: &str| {
+            let corrupt = |reason: &str| {
                 let at = self.position + ahead as u64;
-                format!("corrupt at byte {at}: {why}")
+                format!("corrupt at byte {at}: {reason}")
             };
             let length = match rest.first() {
                 None => None,
@@ -71,10 +77,10 @@ impl<R: Read> Reader<R> {
                         Some(length)
                     }
                     Ok(Decoded::Incomplete) => None,
-                    Ok(_) => return Err(damaged("a command does not end with CRLF")),
-                    Err(error) => return Err(damaged(&error.0)),
+                    Ok(_) => return Err(corrupt("a command does not end with CRLF")),
+                    Err(error) => return Err(corrupt(&error.0)),
                 },
-                Some(_) => return Err(damaged("expected a command")),
+                Some(_) => return Err(corrupt("expected a command")),
             };
             if length.is_some() || !self.fill()? {
                 return Ok(length);

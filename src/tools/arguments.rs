@@ -7,13 +7,13 @@ use clap::parser::ValueSource;
 use clap::{Arg, Command};
 
 use crate::resp_client::{Endpoint, Url};
-use crate::tls::{self, Shown};
+use crate::tls::{self, ClientIdentity};
 
-use super::options::{PASSWORD, SOURCE, SOURCE_PASSWORD};
+use super::options::{PASSWORD_ENV, SOURCE_PASSWORD_ENV, SOURCE_PREFIX};
 
 /// Words and options, in order.
 pub struct Arguments {
-    pub words: Vec<String>,
+    pub positional: Vec<String>,
     options: Vec<(String, String)>,
 }
 
@@ -23,15 +23,16 @@ impl Arguments {
     /// # Errors
     /// What is wrong, with the usage.
     pub fn read(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
-        let (options, words) = separate(&command, args);
+        let (options, positional) = separate(&command, args);
         let line = options.iter().map(String::as_str).chain(["--"]);
-        let line = [command.get_name().to_string()]
-            .into_iter()
-            .chain(line.chain(words.iter().map(String::as_str)).map(Into::into));
+        let line = [command.get_name().to_string()].into_iter().chain(
+            line.chain(positional.iter().map(String::as_str))
+                .map(Into::into),
+        );
         let matches = match command.try_get_matches_from_mut(line.collect::<Vec<_>>()) {
             Ok(matches) => matches,
             Err(error) if error.kind() == ErrorKind::DisplayHelp => return Ok(None),
-            Err(error) => return Err(explain(error, &words)),
+            Err(error) => return Err(explain(error, &positional)),
         };
         let mut options = Vec::new();
         for option in command.get_arguments().filter(|arg| !arg.is_positional()) {
@@ -41,7 +42,10 @@ impl Arguments {
                 options.extend(values.map(|value| (name.into(), value.to_string_lossy().into())));
             }
         }
-        Ok(Some(Arguments { words, options }))
+        Ok(Some(Arguments {
+            positional,
+            options,
+        }))
     }
 
     /// The value of an option that the definition requires.
@@ -83,7 +87,7 @@ impl Arguments {
     /// # Errors
     /// As [`Arguments::endpoint`].
     pub fn source(&self, text: &str) -> Result<Endpoint, String> {
-        self.server(text, SOURCE, SOURCE_PASSWORD)
+        self.server(text, SOURCE_PREFIX, SOURCE_PASSWORD_ENV)
     }
 
     /// The server that a word names, with what the options say of the way in.
@@ -91,7 +95,7 @@ impl Arguments {
     /// # Errors
     /// What is wrong with it, or with the files.
     pub fn endpoint(&self, text: &str) -> Result<Endpoint, String> {
-        self.server(text, "--", PASSWORD)
+        self.server(text, "--", PASSWORD_ENV)
     }
 
     fn server(&self, text: &str, prefix: &str, variable: &str) -> Result<Endpoint, String> {
@@ -104,25 +108,25 @@ impl Arguments {
         }
         let wants_tls = url.as_ref().is_some_and(|url| url.wants_tls);
         let mut endpoint = url.map_or_else(|| Endpoint::parse(text), |url| Ok(url.endpoint))?;
-        let own = |name: &str| self.value(&format!("{prefix}{name}"));
-        endpoint.user = own("user").map(Into::into).or(endpoint.user);
-        endpoint.password = own("pass").map(Into::into).or(endpoint.password);
+        let option = |name: &str| self.value(&format!("{prefix}{name}"));
+        endpoint.user = option("user").map(Into::into).or(endpoint.user);
+        endpoint.password = option("pass").map(Into::into).or(endpoint.password);
         endpoint.password = endpoint.password.or_else(|| std::env::var(variable).ok());
-        if !wants_tls && own("tls").is_none() {
+        if !wants_tls && option("tls").is_none() {
             return Ok(endpoint);
         }
         // Options that belong together come from one side.
-        let group = |names: &[&str]| match names.iter().any(|name| own(name).is_some()) {
+        let group = |names: &[&str]| match names.iter().any(|name| option(name).is_some()) {
             true => prefix,
             false => "--",
         };
         let (trust, identity) = (group(&["cacert", "cacertdir"]), group(&["cert", "key"]));
         let value = |prefix: &str, name: &str| self.value(&format!("{prefix}{name}"));
         let path = |prefix: &str, name: &str| value(prefix, name).map(Path::new);
-        let shown = match (path(identity, "cert"), path(identity, "key")) {
+        let client_identity = match (path(identity, "cert"), path(identity, "key")) {
             (None, None) => None,
             (None, Some(_)) => return Err(format!("{identity}key needs {identity}cert")),
-            (Some(certificate), key) => Some(Shown {
+            (Some(certificate), key) => Some(ClientIdentity {
                 certificate,
                 // One PEM file may hold both.
                 key: key.unwrap_or(certificate),
@@ -130,7 +134,7 @@ impl Arguments {
             }),
         };
         let (file, folder) = (path(trust, "cacert"), path(trust, "cacertdir"));
-        endpoint.tls = Some(tls::client(file, folder, shown)?);
+        endpoint.tls = Some(tls::client(file, folder, client_identity)?);
         Ok(endpoint)
     }
 }
@@ -138,14 +142,14 @@ impl Arguments {
 /// Separates options, each joined with its value, from positional arguments. Left to itself, `clap` would take a
 /// file such as `-old.rdb` for short options, and `--` after `--pass` for the end of the options.
 fn separate(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
-    let (mut options, mut words) = (Vec::new(), Vec::new());
+    let (mut options, mut positional) = (Vec::new(), Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let takes_value = |one: &Arg| one.get_id() == arg && one.get_action().takes_values();
         if arg == "--" {
-            words.extend(args.by_ref().cloned());
+            positional.extend(args.by_ref().cloned());
         } else if !arg.starts_with("--") && arg != "-h" {
-            words.push(arg.clone());
+            positional.push(arg.clone());
         } else if command.get_arguments().any(takes_value)
             && let Some(value) = args.next()
         {
@@ -154,16 +158,18 @@ fn separate(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
             options.push(arg.clone());
         }
     }
-    (options, words)
+    (options, positional)
 }
 
 /// The message of `clap`, without the arguments that may be a misplaced password.
-fn explain(mut error: clap::Error, words: &[String]) -> String {
+fn explain(mut error: clap::Error, positional: &[String]) -> String {
     let hidden = |text: &str| ContextValue::String(text.into());
     // This tip repeats the argument.
     error.remove(ContextKind::Suggested);
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
-        (ErrorKind::UnknownArgument, Some(ContextValue::String(arg))) if words.contains(arg) => {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(arg)))
+            if positional.contains(arg) =>
+        {
             let usage = error.get(ContextKind::Usage).map(ToString::to_string);
             return format!("too many arguments\n\n{}", usage.unwrap_or_default());
         }
@@ -213,21 +219,21 @@ mod tests {
             for option in [format!("--pass '{value}'"), format!("'--pass={value}'")] {
                 let arguments = read(&format!("import {option} f")).unwrap().unwrap();
                 assert_eq!(arguments.value("--pass"), Some(value));
-                assert!(arguments.words == ["f"] && !arguments.has("--tls"));
+                assert!(arguments.positional == ["f"] && !arguments.has("--tls"));
             }
         }
     }
 
     #[test]
-    fn options_may_repeat_and_stand_anywhere() {
+    fn options_may_repeat_and_appear_anywhere() {
         let line = "import --db 1 --to a --flush -old.rdb --to b --db 2 --flush";
         let arguments = read(line).unwrap().unwrap();
-        assert_eq!(arguments.words, ["-old.rdb"]);
+        assert_eq!(arguments.positional, ["-old.rdb"]);
         assert_eq!(arguments.value("--to"), Some("b"));
         assert_eq!(arguments.values("--db").collect::<Vec<_>>(), ["1", "2"]);
         assert!(arguments.has("--flush") && !arguments.has("--restart"));
         let arguments = read("compare - --tls -- --b").unwrap().unwrap();
-        assert_eq!(arguments.words, ["-", "--b"]);
+        assert_eq!(arguments.positional, ["-", "--b"]);
         let line = "export f --from a --format other --format rdb";
         assert_eq!(read(line).unwrap().unwrap().value("--format"), Some("rdb"));
     }

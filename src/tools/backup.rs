@@ -9,10 +9,10 @@ use crate::resp_client::Info;
 
 use super::arguments::Arguments;
 use super::export::copy;
-use super::options::{option, with_server, word};
+use super::options::{option, positional, with_server};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
-use super::snapshot::{NO_GROUP, Source, leave_out};
+use super::snapshot::{NO_GROUP, Source, omit_group};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -39,7 +39,7 @@ fn define(command: Command) -> Command {
                   (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY, ..)";
     let keep = "Remove older backups, so that N remain of each slot; not after one that ends with status 3";
     with_server(command.args([
-        word("FOLDER", folder),
+        positional("FOLDER", folder),
         option("--from", "SERVER", "The server to back up").required(true),
         option("--keep", "N", keep),
     ]))
@@ -51,7 +51,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if keep == Some(0) {
         return Err("--keep must be at least 1".into());
     }
-    let location = Location::at(&arguments.words[0])?;
+    let location = Location::parse(&arguments.positional[0])?;
     let mut omissions = Omissions::default();
     let mut written = Vec::new();
     let from = arguments.endpoint(from)?;
@@ -59,12 +59,12 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         let slots = source.group.slots;
         match write(&mut source, &location.of_group(slots), &mut omissions) {
             Ok(name) => written.push((slots, name, source.may_lag)),
-            Err(Fault::Source(why)) => leave_out(slots, why, arguments, &mut omissions)?,
-            Err(Fault::Target(why)) => return Err(source.group.explain(why).into()),
+            Err(Fault::Source(reason)) => omit_group(slots, reason, arguments, &mut omissions)?,
+            Err(Fault::Target(reason)) => return Err(source.group.add_context(reason).into()),
         }
     }
     // An incomplete backup displaces no older one, unless the user accepts it.
-    omissions.conclude(arguments)?;
+    omissions.finish(arguments)?;
     if written.is_empty() {
         return Err(NO_GROUP.into());
     }
@@ -90,15 +90,15 @@ fn write(
     omissions: &mut Omissions,
 ) -> Result<String, Fault> {
     let metadata = metadata(source, omissions).map_err(Fault::Source)?;
-    let (name, mut target) = location.begin_backup().map_err(Fault::Target)?;
+    let (name, mut target) = location.start_backup().map_err(Fault::Target)?;
     let path = location.path(&name);
     let version = source.sync(source.may_need_valkey_dialect());
     if version.map_err(Fault::Source)? >= AUX_VERSION {
         target = metadata.annotate(target);
     }
-    let copied = copy(source, target, omissions).map_err(|why| {
-        let named = format!("{}: {why}", path.display());
-        match why.starts_with(WRITE_FAILED) {
+    let copied = copy(source, target, omissions).map_err(|reason| {
+        let named = format!("{}: {reason}", path.display());
+        match reason.starts_with(WRITE_FAILED) {
             true => Fault::Target(named),
             false => Fault::Source(named),
         }
@@ -121,7 +121,7 @@ fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, 
             if source
                 .major_version()
                 .is_some_and(|major| major < ACL_SINCE) => {}
-        Err(why) => omissions.add("list of users", || why),
+        Err(reason) => omissions.add("list of users", || reason),
     }
     match source.link.call(&["CONFIG", "GET", "*"])?.ok() {
         Ok(pairs) => {
@@ -141,7 +141,7 @@ fn metadata(source: &mut Source, omissions: &mut Omissions) -> Result<Metadata, 
                 }
             }
         }
-        Err(why) => omissions.add("list of cluster-wide settings", || why),
+        Err(reason) => omissions.add("list of cluster-wide settings", || reason),
     }
     Ok(metadata)
 }

@@ -8,12 +8,12 @@ use crate::clock;
 use crate::rdb::Item;
 
 use super::arguments::Arguments;
-use super::difference::{Verdict, judge};
-use super::dump::{Dump, Found};
+use super::difference::{Verdict, compare_dumps};
+use super::dump::{Dump, Fetched};
 use super::input::Input;
 use super::loader::Loader;
 use super::output::errln;
-use super::pieces::{Piece, each_piece};
+use super::records::{InputRecord, each_record};
 
 /// Keys that are checked in one round trip.
 const CHECKED_KEYS: usize = 100;
@@ -21,7 +21,7 @@ const CHECKED_KEYS: usize = 100;
 pub struct Bookmark {
     path: PathBuf,
     /// Identifies the file, the target and the filter.
-    of: String,
+    identity: String,
 }
 
 impl Bookmark {
@@ -32,7 +32,7 @@ impl Bookmark {
         name.push(".importing");
         Some(Bookmark {
             path: file.with_file_name(name),
-            of: format!(
+            identity: format!(
                 "{} bytes modified at {}.{} into {target}, databases {:?}, pattern {:?}",
                 metadata.len(),
                 metadata.mtime(),
@@ -50,20 +50,22 @@ impl Bookmark {
     /// The file's or the connection's.
     pub fn resume_at(&self, input: &Input, loader: &mut Loader) -> Result<u64, String> {
         let text = fs::read_to_string(&self.path).unwrap_or_default();
-        let position = text.split_once('\n').filter(|(of, _)| *of == self.of);
+        let position = text
+            .split_once('\n')
+            .filter(|(identity, _)| *identity == self.identity);
         let position = position.and_then(|(_, position)| position.trim().parse().ok());
         let Some(position) = position.filter(|position| *position > 0) else {
             return Ok(0);
         };
-        let (mut db, mut keys, mut is_intact, mut was_cut) = (0, Vec::new(), true, false);
-        each_piece(input, &mut |piece, at| {
-            if let Piece::Item(Item::Entry(entry), dialect) = piece
+        let (mut db, mut keys, mut is_intact, mut was_split) = (0, Vec::new(), true, false);
+        each_record(input, &mut |record, at| {
+            if let InputRecord::Item(Item::Entry(entry), dialect) = record
                 && is_intact
                 && at < position
                 && (entry.expires_at_ms == 0 || entry.expires_at_ms > clock::now_ms())
                 && loader.filter.wants(entry.db, entry.key)?
             {
-                if std::mem::replace(&mut was_cut, entry.is_cut) || entry.is_cut {
+                if std::mem::replace(&mut was_split, entry.has_more) || entry.has_more {
                     return Ok(());
                 }
                 if entry.db != db || keys.len() == CHECKED_KEYS {
@@ -78,7 +80,7 @@ impl Bookmark {
                     expires_at_ms: entry.expires_at_ms,
                     is_expiry_estimated: false,
                 };
-                keys.push((entry.key.to_vec(), Found::Key(dump)));
+                keys.push((entry.key.to_vec(), Fetched::Key(dump)));
             }
             Ok(())
         })?;
@@ -96,7 +98,7 @@ impl Bookmark {
 
     /// In a read-only folder nothing is noted, and an interrupted import starts over.
     pub fn write(&self, position: u64) {
-        let _ = fs::write(&self.path, format!("{}\n{position}\n", self.of));
+        let _ = fs::write(&self.path, format!("{}\n{position}\n", self.identity));
     }
 
     pub fn remove(&self) {
@@ -104,21 +106,21 @@ impl Bookmark {
     }
 }
 
-fn has_all(loader: &mut Loader, db: u64, keys: Vec<(Vec<u8>, Found)>) -> Result<bool, String> {
+fn has_all(loader: &mut Loader, db: u64, keys: Vec<(Vec<u8>, Fetched)>) -> Result<bool, String> {
     if !loader.pipeline.select(db)? {
         return Ok(false);
     }
     let requests = keys
         .iter()
         .flat_map(|(key, _)| [[b"DUMP", &key[..]], [b"PEXPIRETIME", key]]);
-    let mut answers = loader.pipeline.call_all(requests)?.into_iter();
+    let mut replies = loader.pipeline.call_all(requests)?.into_iter();
     Ok(keys.iter().all(|(_, expected)| {
-        answers
+        replies
             .next()
-            .zip(answers.next())
+            .zip(replies.next())
             .is_some_and(|(payload, expiry)| {
                 matches!(
-                    judge(expected, &Dump::read(payload, &expiry, None), None),
+                    compare_dumps(expected, &Dump::read(payload, &expiry, None), None),
                     Verdict::Same
                 )
             })

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::Command;
 
 use super::arguments::Arguments;
-use super::difference::{Verdict, judge};
-use super::options::{option, with_two_servers, word};
-use super::outcome::{Failure, Omissions, show_key};
+use super::difference::{Verdict, compare_dumps};
+use super::options::{option, positional, with_two_servers};
+use super::outcome::{Failure, Omissions, format_key};
 use super::output::outln;
 use super::progress::Progress;
 use super::servers::{Scan, Servers};
@@ -30,7 +30,7 @@ const RETRIES: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Differences that are named. Further ones are counted.
-const SHOWN_MAX: u64 = 20;
+const PRINTED_MAX: u64 = 20;
 
 struct Comparison {
     first: Servers,
@@ -44,8 +44,8 @@ struct Comparison {
 fn define(command: Command) -> Command {
     let tolerance = "Accept expiries that differ by this much; 0, or 2000 with Redis before 7.0";
     with_two_servers(command.args([
-        word("SOURCE", "The first server"),
-        word("TARGET", "The second server"),
+        positional("SOURCE", "The first server"),
+        positional("TARGET", "The second server"),
         option(
             "--sample",
             "N",
@@ -59,15 +59,15 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let sample = arguments.number("--sample")?.unwrap_or(u64::MAX);
     let mut comparison = Comparison {
         tolerance_ms: arguments.number("--ttl-tolerance")?,
-        first: Servers::connect(&arguments.source(&arguments.words[0])?)?,
-        second: Servers::connect(&arguments.endpoint(&arguments.words[1])?)?,
+        first: Servers::connect(&arguments.source(&arguments.positional[0])?)?,
+        second: Servers::connect(&arguments.endpoint(&arguments.positional[1])?)?,
         keys: 0,
         differences: 0,
         omissions: Omissions::default(),
     };
     comparison.check_coverage()?;
     comparison.compare_libraries()?;
-    let mut progress = Progress::begin("comparing", 0);
+    let mut progress = Progress::start("comparing", 0);
     let mut databases = comparison
         .first
         .databases(&|_| true, &mut comparison.omissions)?;
@@ -81,12 +81,12 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     comparison.check_coverage()?;
     let (keys, differences) = (comparison.keys, comparison.differences);
-    progress.end(keys, 0);
-    let concluded = comparison.omissions.conclude(arguments);
+    progress.finish(keys, 0);
+    let result = comparison.omissions.finish(arguments);
     if differences > 0 {
         return Err(format!("{differences} differences in {keys} keys").into());
     }
-    concluded?;
+    result?;
     let scope = if arguments.has("--sample") {
         " (a sample)"
     } else {
@@ -102,10 +102,10 @@ impl Comparison {
         self.second.check_coverage(&mut self.omissions)
     }
 
-    fn report(&mut self, subject: &str, how: &str) {
+    fn report(&mut self, subject: &str, difference: &str) {
         self.differences += 1;
-        if self.differences <= SHOWN_MAX {
-            outln!("{subject} differs: {how}");
+        if self.differences <= PRINTED_MAX {
+            outln!("{subject} differs: {difference}");
         }
     }
 
@@ -116,13 +116,13 @@ impl Comparison {
             return Ok(());
         };
         for name in first.keys().chain(second.keys()).collect::<BTreeSet<_>>() {
-            let how = match (first.get(name), second.get(name)) {
+            let difference = match (first.get(name), second.get(name)) {
                 (one, other) if one == other => continue,
                 (_, None) => "only on the first server",
                 (None, _) => "only on the second server",
                 _ => "code",
             };
-            self.report(&format!("function library '{name}'"), how);
+            self.report(&format!("function library '{name}'"), difference);
         }
         Ok(())
     }
@@ -136,38 +136,40 @@ impl Comparison {
         let mut scan = Scan::new(db, None, sample);
         while let Some(keys) = self.first.next_keys(&mut scan)? {
             self.compare_keys(db, keys)?;
-            progress.tell_now_and_then(self.keys, 0);
+            progress.update_batch(self.keys, 0);
         }
         let mut scan = Scan::new(db, None, sample);
         while let Some(mut keys) = self.second.next_keys(&mut scan)? {
             let mut exist = self.first.exist(db, &keys)?.into_iter();
             keys.retain(|_| exist.next() == Some(false));
             self.compare_keys(db, keys)?;
-            progress.tell_now_and_then(self.keys, 0);
+            progress.update_batch(self.keys, 0);
         }
         Ok(())
     }
 
     fn compare_keys(&mut self, db: u64, mut keys: Vec<Vec<u8>>) -> Result<(), String> {
         self.keys += keys.len() as u64;
-        let is_settled = self.differences > 0;
-        let mut retries = if is_settled { 1 } else { RETRIES };
+        let has_difference = self.differences > 0;
+        let mut retries = if has_difference { 1 } else { RETRIES };
         while !keys.is_empty() {
             let pairs = self.first.fetch(db, &keys)?.into_iter();
             let pairs = pairs.zip(self.second.fetch(db, &keys)?);
             for (key, (one, other)) in std::mem::take(&mut keys).into_iter().zip(pairs) {
-                match judge(&one, &other, self.tolerance_ms) {
+                match compare_dumps(&one, &other, self.tolerance_ms) {
                     Verdict::Same => {}
-                    Verdict::Unknown(why) => {
+                    Verdict::Unknown(reason) => {
                         self.keys -= 1;
                         self.omissions
-                            .add_key(&format!("not compared: {why}"), db, &key);
+                            .add_key(&format!("not compared: {reason}"), db, &key);
                     }
-                    Verdict::Differs(how) if retries == 0 => self.report(&show_key(db, &key), how),
+                    Verdict::Differs(difference) if retries == 0 => {
+                        self.report(&format_key(db, &key), difference)
+                    }
                     Verdict::Differs(_) => keys.push(key),
                 }
             }
-            if !keys.is_empty() && !is_settled {
+            if !keys.is_empty() && !has_difference {
                 std::thread::sleep(RETRY_DELAY);
             }
             retries = retries.saturating_sub(1);

@@ -7,7 +7,7 @@ use crate::clock;
 use crate::command::hll_registers;
 use crate::value::{Group, Hash, IdempotencyWindow, Stream, StreamId, ValueRef};
 
-use super::dump::{Dump, Found};
+use super::dump::{Dump, Fetched};
 
 /// For an expiry that was computed from a time to live: clocks differ, and replies take time.
 const ESTIMATE_TOLERANCE_MS: u64 = 2000;
@@ -33,17 +33,17 @@ struct Rules {
     has_stream_counters: bool,
 }
 
-pub fn judge(one: &Found, other: &Found, tolerance_ms: Option<u64>) -> Verdict {
+pub fn compare_dumps(one: &Fetched, other: &Fetched, tolerance_ms: Option<u64>) -> Verdict {
     let now_ms = clock::now_ms();
     let (one, other) = match (one, other) {
-        (Found::Unreadable(why), _) | (_, Found::Unreadable(why)) => {
-            return Verdict::Unknown(why.clone());
+        (Fetched::Unreadable(reason), _) | (_, Fetched::Unreadable(reason)) => {
+            return Verdict::Unknown(reason.clone());
         }
-        (Found::Key(one), Found::Key(other)) => (one, other),
-        (Found::Key(one), _) if !is_void(one, now_ms) => {
+        (Fetched::Key(one), Fetched::Key(other)) => (one, other),
+        (Fetched::Key(one), _) if !is_fully_expired(one, now_ms) => {
             return Verdict::Differs("only on the first server");
         }
-        (_, Found::Key(other)) if !is_void(other, now_ms) => {
+        (_, Fetched::Key(other)) if !is_fully_expired(other, now_ms) => {
             return Verdict::Differs("only on the second server");
         }
         _ => return Verdict::Same,
@@ -75,7 +75,7 @@ pub fn judge(one: &Found, other: &Found, tolerance_ms: Option<u64>) -> Verdict {
 }
 
 /// A hash whose fields have all expired, but which the server has not removed yet.
-fn is_void(dump: &Dump, now_ms: u64) -> bool {
+fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
     dump.value().is_some_and(
         |value| matches!(value.view(), ValueRef::Hash(hash) if hash.fields_at(now_ms).is_empty()),
     )
@@ -96,7 +96,7 @@ impl Rules {
             }
             (ValueRef::List(one), ValueRef::List(other)) => one.iter().eq(other.iter()),
             (ValueRef::Set(one), ValueRef::Set(other)) => {
-                one.len() == other.len() && one.iter().all(|member| other.holds(member))
+                one.len() == other.len() && one.iter().all(|member| other.contains_member(member))
             }
             (ValueRef::SortedSet(one), ValueRef::SortedSet(other)) => {
                 let mut members = one.iter();

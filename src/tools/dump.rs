@@ -1,6 +1,6 @@
 //! One key of a live server, as `DUMP` and the commands around it describe it.
 
-use crate::rdb::{Dialect, Form, read_value, unseal, write_value};
+use crate::rdb::{Dialect, RdbFormat, read_value, unseal, write_value};
 use crate::resp_client::Reply;
 use crate::value::{EncodingLimits, StreamId, Value};
 
@@ -10,7 +10,7 @@ use super::json_read::parse_id;
 const STREAM_WITHOUT_COUNTERS: u8 = 15;
 
 /// What a server has under a key.
-pub enum Found {
+pub enum Fetched {
     Absent,
     Key(Dump),
     /// With the reason.
@@ -29,27 +29,29 @@ pub struct Dump {
 
 impl Dump {
     /// From the replies to `DUMP` and `PEXPIRETIME`; or to `PTTL`, which counts from `ttl_base_ms`.
-    pub fn read(payload: Reply, expiry: &Reply, ttl_base_ms: Option<u64>) -> Found {
+    pub fn read(payload: Reply, expiry: &Reply, ttl_base_ms: Option<u64>) -> Fetched {
         let mut content = match payload {
-            Reply::Nil => return Found::Absent,
+            Reply::Nil => return Fetched::Absent,
             Reply::Bytes(payload) => payload,
-            other => return Found::Unreadable(format!("DUMP failed: {}", other.text())),
+            other => return Fetched::Unreadable(format!("DUMP failed: {}", other.text())),
         };
         let expires_at_ms = match expiry.as_int() {
-            None => return Found::Unreadable(format!("its expiry is unknown: {}", expiry.text())),
+            None => {
+                return Fetched::Unreadable(format!("its expiry is unknown: {}", expiry.text()));
+            }
             Some(-1) => 0,
-            Some(..0) => return Found::Absent,
+            Some(..0) => return Fetched::Absent,
             Some(time_ms) => (time_ms as u64 + ttl_base_ms.unwrap_or(0)).max(1),
         };
         let Some((length, dialect)) =
             unseal(&content).map(|(value, dialect)| (value.len(), dialect))
         else {
-            return Found::Unreadable(
+            return Fetched::Unreadable(
                 "its DUMP payload has an unknown version or a bad checksum".into(),
             );
         };
         content.truncate(length);
-        Found::Key(Dump {
+        Fetched::Key(Dump {
             content,
             dialect,
             expires_at_ms,
@@ -72,13 +74,13 @@ impl Dump {
     /// # Errors
     /// `XINFO` is forbidden.
     pub fn add_stream_counters(&mut self, info: Reply, groups: Reply) -> Result<(), String> {
-        if let Reply::Error(why) = &info
-            && why.starts_with("NOPERM")
+        if let Reply::Error(reason) = &info
+            && reason.starts_with("NOPERM")
         {
-            return Err(format!("XINFO failed: {why}"));
+            return Err(format!("XINFO failed: {reason}"));
         }
-        let id = |of: &Reply, name| -> Option<StreamId> { parse_id(&of.field(name)?.text()) };
-        let count = |of: &Reply, name| u64::try_from(of.field(name)?.as_int()?).ok();
+        let id = |reply: &Reply, name| -> Option<StreamId> { parse_id(&reply.field(name)?.text()) };
+        let count = |reply: &Reply, name| u64::try_from(reply.field(name)?.as_int()?).ok();
         let (Some(Value::Stream(mut stream)), Some(mut added)) =
             (self.value(), count(&info, "entries-added"))
         else {
@@ -100,7 +102,11 @@ impl Dump {
             });
         }
         self.content.clear();
-        write_value(Value::Stream(stream).view(), Form::Exact, &mut self.content);
+        write_value(
+            Value::Stream(stream).view(),
+            RdbFormat::Exact,
+            &mut self.content,
+        );
         self.dialect = Dialect::Redis;
         Ok(())
     }

@@ -11,17 +11,17 @@ use crate::backup_store::{
     self, Copied, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, Target, slots_without,
 };
 use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{Converter, Damage, Dialect, FileReader, Item, Receiver};
+use crate::rdb::{Converter, Dialect, FileReader, Item, RdbError, Receiver};
 use crate::resp_client::RespClient;
 use crate::slot::SlotRange;
 
 use super::arguments::Arguments;
 use super::json::JsonWriter;
-use super::options::{Choices, option, with_server, word};
+use super::options::{Choices, option, positional, with_server};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
 use super::progress::Progress;
-use super::snapshot::{NO_GROUP, Product, Source, leave_out};
+use super::snapshot::{NO_GROUP, Product, Source, omit_group};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -51,7 +51,7 @@ fn define(command: Command) -> Command {
                   nothing is left out, and each value has the oldest Redis format that holds it";
     let formats = Choices(vec!["rdb", "jsonl"]);
     with_server(command.args([
-        word("FILE", file),
+        positional("FILE", file),
         option("--from", "SERVER", "The server to read").required(true),
         option("--target", "NAME", target),
         option("--format", "FORMAT", "rdb by default").value_parser(formats),
@@ -60,7 +60,7 @@ fn define(command: Command) -> Command {
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let from = arguments.required("--from")?;
-    let (from, path) = (arguments.endpoint(from)?, &arguments.words[0]);
+    let (from, path) = (arguments.endpoint(from)?, &arguments.positional[0]);
     let format = format(arguments)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();
@@ -73,9 +73,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         // Without the announcement a Valkey writes the dialect that Redis loads too.
         match source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect()) {
             Ok(version) => break version,
-            Err(why) => leave_out(
+            Err(reason) => omit_group(
                 sources.remove(0).group.slots,
-                why,
+                reason,
                 arguments,
                 &mut omissions,
             )?,
@@ -84,11 +84,11 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let source = &mut sources[0];
     let is_partitioned = source.group.slots != SlotRange::ALL;
     // Our own header does not bound the types in the file.
-    let loads_as_it_is =
+    let loads_unchanged =
         |receiver: Receiver| source.product == Product::Other && receiver.reads_version(version);
     let exported = match format {
         Format::Jsonl => write_jsonl(&mut sources, target, arguments, &mut omissions),
-        Format::Rdb(Some(receiver)) if !loads_as_it_is(receiver) => {
+        Format::Rdb(Some(receiver)) if !loads_unchanged(receiver) => {
             convert(&mut sources, receiver, target, arguments, &mut omissions)
         }
         Format::Rdb(None) if is_partitioned => convert(
@@ -100,17 +100,17 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         ),
         Format::Rdb(_) => copy(source, target, &mut omissions),
     };
-    let exported = exported.map_err(|why| format!("{path}: {why}"))?;
+    let exported = exported.map_err(|reason| format!("{path}: {reason}"))?;
     match is_stream {
         true => errln!("exported: {exported}"),
         false => outln!("exported: {exported}"),
     }
-    omissions.conclude(arguments)
+    omissions.finish(arguments)
 }
 
 fn format(arguments: &Arguments) -> Result<Format, String> {
     let receiver = arguments.value("--target").map(|name| {
-        Receiver::named(name).ok_or_else(|| {
+        Receiver::from_name(name).ok_or_else(|| {
             format!(
                 "--target {name}: expected redis, valkey, redis-X[.Y] from 5 or valkey-X[.Y] from 7"
             )
@@ -133,12 +133,12 @@ pub fn copy(
     target: Box<dyn Target>,
     omissions: &mut Omissions,
 ) -> Result<Copied, String> {
-    let (product, mut progress) = (source.product, Progress::begin("exporting", 0));
+    let (product, mut progress) = (source.product, Progress::start("exporting", 0));
     let copied = backup_store::copy(&mut source.link.remote, target, &mut |item, copied| {
         product.check(item, omissions);
-        progress.tell(copied.keys, copied.bytes);
+        progress.update(copied.keys, copied.bytes);
     })?;
-    progress.end(copied.keys, copied.bytes);
+    progress.finish(copied.keys, copied.bytes);
     Ok(copied)
 }
 
@@ -205,34 +205,34 @@ fn rewrite(
     omissions: &mut Omissions,
     mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
 ) -> Result<Copied, String> {
-    let damaged = |damage: Damage| format!("the server's snapshot: {damage}");
+    let corrupt = |damage: RdbError| format!("the server's snapshot: {damage}");
     let unwritable = |error: std::io::Error| format!("write failed: {error}");
-    let mut progress = Progress::begin("exporting", 0);
+    let mut progress = Progress::start("exporting", 0);
     let (mut out, mut written) = (Vec::new(), Copied::default());
-    let (mut held, mut dialect) = (Vec::new(), Dialect::Redis);
+    let (mut covered, mut dialect) = (Vec::new(), Dialect::Redis);
     for (index, source) in sources.iter_mut().enumerate() {
         if index > 0
-            && let Err(why) = source.sync(false)
+            && let Err(reason) = source.sync(false)
         {
-            leave_out(source.group.slots, why, arguments, omissions)?;
+            omit_group(source.group.slots, reason, arguments, omissions)?;
             continue;
         }
-        held.push(source.group.slots);
-        let damaged = |damage| source.group.explain(damaged(damage));
+        covered.push(source.group.slots);
+        let corrupt = |damage| source.group.add_context(corrupt(damage));
         let mut reader: FileReader<&mut RespClient> =
-            FileReader::new(&mut source.link.remote).map_err(damaged)?;
+            FileReader::new(&mut source.link.remote).map_err(corrupt)?;
         dialect = reader.dialect();
         loop {
-            let item = reader.next_item().map_err(damaged)?;
+            let item = reader.next_item().map_err(corrupt)?;
             source.product.check(&item, omissions);
             match item {
                 Item::Entry(entry) => written.keys += u64::from(!entry.continues),
-                Item::LeftOut(left_out) => {
-                    omissions.add_key(left_out.what, left_out.db, left_out.key)
+                Item::Skipped(left_out) => {
+                    omissions.add_key(left_out.description, left_out.db, left_out.key)
                 }
-                Item::About(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
+                Item::Aux(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
                 // The other groups have copies of the first group's functions.
-                Item::About(..) | Item::Library(_) if index > 0 => continue,
+                Item::Aux(..) | Item::Library(_) if index > 0 => continue,
                 Item::End => break,
                 _ => {}
             }
@@ -242,18 +242,18 @@ fn rewrite(
                 written.bytes += out.len() as u64;
                 out.clear();
             }
-            progress.tell(written.keys, written.bytes);
+            progress.update(written.keys, written.bytes);
         }
     }
-    for slots in slots_without(SlotRange::ALL, &held) {
+    for slots in slots_without(SlotRange::ALL, &covered) {
         let slots = slots.to_string();
-        let missing = Item::About(MISSING_SLOTS_FIELD.as_bytes(), slots.as_bytes());
+        let missing = Item::Aux(MISSING_SLOTS_FIELD.as_bytes(), slots.as_bytes());
         encode(&missing, dialect, &mut out, omissions)?;
     }
     encode(&Item::End, dialect, &mut out, omissions)?;
     target.write_all(&out).map_err(unwritable)?;
     written.bytes += out.len() as u64;
     target.finish().map_err(unwritable)?;
-    progress.end(written.keys, written.bytes);
+    progress.finish(written.keys, written.bytes);
     Ok(written)
 }

@@ -8,7 +8,7 @@ use super::link::Link;
 use super::outcome::Omissions;
 
 /// How a message ends when a group has other slots than the tool was told.
-pub const CHANGED: &str =
+pub const SLOTS_CHANGED: &str =
     "the cluster was split meanwhile, or its nodes do not agree yet; try again";
 
 /// A group, and the node that a tool talks to.
@@ -19,7 +19,7 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn whole(endpoint: &Endpoint) -> Group {
+    pub fn with_all_slots(endpoint: &Endpoint) -> Group {
         Group {
             slots: SlotRange::ALL,
             endpoint: endpoint.clone(),
@@ -69,8 +69,8 @@ impl Group {
     pub fn of_target(link: &mut Link) -> Result<Vec<Group>, String> {
         let info = Info::of(&link.call(&["INFO", "cluster"])?);
         if info.field("cluster_forming") == Some("1") {
-            let why = "the cluster is still forming its groups; try again";
-            return Err(format!("{}: {why}", link.endpoint));
+            let reason = "the cluster is still forming its groups; try again";
+            return Err(format!("{}: {reason}", link.endpoint));
         }
         if is_partitioned(&info) {
             return Group::list(link);
@@ -79,10 +79,10 @@ impl Group {
             && link.is_cluster_node(None)?
             && Group::list(link)?.len() > 1
         {
-            let why = "the user needs +info to import into a partitioned cluster";
-            return Err(format!("{}: {why}", link.endpoint));
+            let reason = "the user needs +info to import into a partitioned cluster";
+            return Err(format!("{}: {reason}", link.endpoint));
         }
-        Ok(vec![Group::whole(&link.endpoint)])
+        Ok(vec![Group::with_all_slots(&link.endpoint)])
     }
 
     /// Checks what the node says of its own slots, which unlike its map of the others is never outdated.
@@ -93,28 +93,28 @@ impl Group {
         match found == self.slots {
             true => Ok(()),
             false => Err(format!(
-                "{} has slots {found}, not {}: {CHANGED}",
+                "{} has slots {found}, not {}: {SLOTS_CHANGED}",
                 self.endpoint, self.slots
             )),
         }
     }
 
     /// Adds to an error which group it is about, if there are several.
-    pub fn explain(&self, why: String) -> String {
+    pub fn add_context(&self, reason: String) -> String {
         match self.slots == SlotRange::ALL {
-            true => why,
-            false => format!("the group of slots {}: {why}", self.slots),
+            true => reason,
+            false => format!("the group of slots {}: {reason}", self.slots),
         }
     }
 }
 
 /// The error for slots that a node's map gives to no group, or to two.
 pub fn unknown_owner(node: &Endpoint, slots: SlotRange) -> String {
-    format!("{node} does not know which group serves slots {slots}: {CHANGED}")
+    format!("{node} does not know which group serves slots {slots}: {SLOTS_CHANGED}")
 }
 
 /// Records the slots that a partial export lacks, if this auxiliary field names them.
-pub fn note_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions) {
+pub fn record_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions) {
     if name == MISSING_SLOTS_FIELD.as_bytes() {
         let reason = "range of slots that this partial export lacks";
         omissions.add(reason, || format!("slots {}", value.escape_ascii()));
@@ -122,10 +122,10 @@ pub fn note_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions) 
 }
 
 /// The slots of a quorate node's own group, from its `INFO cluster`.
-pub fn own_slots(info: &Info) -> Option<SlotRange> {
+pub fn local_slots(info: &Info) -> Option<SlotRange> {
     parse_slots(info.field("cluster_group_slots")?.as_bytes()).ok()
 }
 
 pub fn is_partitioned(info: &Info) -> bool {
-    own_slots(info).is_some_and(|slots| slots != SlotRange::ALL)
+    local_slots(info).is_some_and(|slots| slots != SlotRange::ALL)
 }

@@ -10,26 +10,26 @@ use clap::Command;
 use crate::backup_store::{Metadata, SLOTS_FIELD};
 use crate::config::Durability;
 use crate::embed::Node;
-use crate::rdb::{Entry, Item, LeftOut};
+use crate::rdb::{Entry, Item, SkippedEntry};
 use crate::resp_client::{Endpoint, Url};
 use crate::slot::SlotRange;
 
 use super::arguments::Arguments;
 use super::bookmark::Bookmark;
 use super::filter::Filter;
-use super::groups::note_missing_slots;
+use super::groups::record_missing_slots;
 use super::input::{Input, open_all};
 use super::loader::Loader;
-use super::options::{flag, option, with_two_servers, word};
+use super::options::{flag, option, positional, with_two_servers};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
-use super::pieces::{Piece, each_piece};
 use super::pipeline::Pipeline;
+use super::prescan::Prescan;
 use super::progress::Progress;
+use super::records::{InputRecord, each_record};
 use super::replay::Replay;
 use super::scan;
 use super::servers::Servers;
-use super::survey::Survey;
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -54,7 +54,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub type AuxFields = [(Vec<u8>, Vec<u8>)];
 
 /// Gets the node of a new directory after the keys have arrived, before its checkpoint.
-pub type Finish<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
+pub type AfterLoad<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
 fn define(command: Command) -> Command {
     let flush = "If the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those\n\
@@ -62,7 +62,7 @@ fn define(command: Command) -> Command {
     let usage = "quorate import [OPTIONS] <SOURCE> --to <SERVER>\n       \
                  quorate import [OPTIONS] <SOURCE> --dir <DIRECTORY>";
     with_two_servers(command.override_usage(usage).args([
-        word("SOURCE", "What to load"),
+        positional("SOURCE", "What to load"),
         option("--to", "SERVER", "Load into this server or cluster"),
         option("--dir", "DIRECTORY", "Load into this new data directory"),
         option("--db", "N", "Only this database; may be repeated"),
@@ -73,10 +73,10 @@ fn define(command: Command) -> Command {
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let path = Path::new(&arguments.words[0]);
+    let path = Path::new(&arguments.positional[0]);
     let open = || {
         let (source, filter) = Source::open(arguments, path)?;
-        mention_users(source.aux());
+        warn_about_users(source.aux());
         let mut fields = source.aux().iter();
         if let Some((_, slots)) = fields.find(|(name, _)| name == SLOTS_FIELD.as_bytes()) {
             let slots = slots.escape_ascii();
@@ -84,9 +84,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         Ok((source, filter))
     };
-    let note_missing = |_: &Endpoint, aux: &AuxFields, omissions: &mut Omissions| {
+    let record_missing = |_: &Endpoint, aux: &AuxFields, omissions: &mut Omissions| {
         for (name, value) in aux {
-            note_missing_slots(name, value, omissions);
+            record_missing_slots(name, value, omissions);
         }
         Ok(())
     };
@@ -97,15 +97,15 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let bookmark = source.bookmark(arguments, &target);
             let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
             let mut omissions = source.load(arguments, loader, bookmark)?;
-            note_missing(&target, source.aux(), &mut omissions)?;
-            omissions.conclude(arguments)
+            record_missing(&target, source.aux(), &mut omissions)?;
+            omissions.finish(arguments)
         }
-        (None, Some(directory)) => into_directory(arguments, &open, directory, &note_missing),
+        (None, Some(directory)) => into_directory(arguments, &open, directory, &record_missing),
         _ => Err("exactly one of --to and --dir is required; see --help".into()),
     }
 }
 
-fn mention_users(aux: &AuxFields) {
+fn warn_about_users(aux: &AuxFields) {
     if !Metadata::from_fields(aux).users.is_empty() {
         errln!("this backup also has users and settings, which only `quorate restore` applies");
     }
@@ -119,9 +119,9 @@ pub fn into_directory(
     arguments: &Arguments,
     open: &dyn Fn() -> Result<(Source, Filter), String>,
     directory: &str,
-    finish: &Finish<'_>,
+    after_load: &AfterLoad<'_>,
 ) -> Result<(), Failure> {
-    let named = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
+    let with_path = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
     let path = Path::new(directory);
     if directory.is_empty() {
         return Err("--dir is empty".into());
@@ -130,7 +130,7 @@ pub fn into_directory(
     if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
         let text =
             "directory not empty: name a new directory, or import into the running node with --to";
-        return Err(named(&text).into());
+        return Err(with_path(&text).into());
     }
     let (mut source, filter) = open()?;
     // The path of a Unix socket must be short, and only this user may connect.
@@ -139,31 +139,31 @@ pub fn into_directory(
         .tempdir();
     let private = private.map_err(|error| format!("cannot create a temporary folder: {error}"))?;
     let socket = private.path().join("socket").to_string_lossy().into_owned();
-    fs::create_dir_all(path).map_err(|error| named(&error))?;
+    fs::create_dir_all(path).map_err(|error| with_path(&error))?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let node = Node::builder().dir(path).durability(Durability::Low);
     let node = node.cores(cores.saturating_sub(1).max(1));
     let node = node.setting("unixsocket", &socket).start();
-    let node = node.map_err(|error| named(&error))?;
+    let node = node.map_err(|error| with_path(&error))?;
     let load = || {
-        node.ready().wait().map_err(|error| named(&error))?;
+        node.ready().wait().map_err(|error| with_path(&error))?;
         let target = Endpoint::parse(&socket)?;
         let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
         let mut omissions = source.load(arguments, loader, None)?;
-        finish(&target, source.aux(), &mut omissions)?;
+        after_load(&target, source.aux(), &mut omissions)?;
         // With a checkpoint, the first start has no log to replay.
         let saved = node.execute(["SAVE"]).wait();
-        saved.map(|_| omissions).map_err(|error| named(&error))
+        saved.map(|_| omissions).map_err(|error| with_path(&error))
     };
     let loaded = load();
-    let stopped = node.stop().wait().map_err(|error| named(&error));
+    let stopped = node.stop().wait().map_err(|error| with_path(&error));
     if loaded.is_err() {
         clear(path, has_existed);
     }
     let omissions = loaded?;
     stopped?;
     outln!("start a node with it: quorate --dir {directory}");
-    omissions.conclude(arguments)
+    omissions.finish(arguments)
 }
 
 /// Removes what a failed import has written. A directory that the user made stays, with its owner and mode.
@@ -178,7 +178,7 @@ fn clear(directory: &Path, keeps_directory: bool) {
 
 /// A source that was checked as far as possible. Nothing has been written yet.
 pub enum Source {
-    Files(Vec<Input>, Box<Survey>),
+    Files(Vec<Input>, Box<Prescan>),
     Live(Servers),
 }
 
@@ -204,8 +204,8 @@ impl Source {
         if is_address {
             return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
-        let whole = [(path.into(), SlotRange::ALL)];
-        Ok((Source::of_files(arguments, &whole)?, filter))
+        let parts = [(path.into(), SlotRange::ALL)];
+        Ok((Source::of_files(arguments, &parts)?, filter))
     }
 
     /// Reads files to their ends. Each comes with the slots to take from it.
@@ -223,18 +223,18 @@ impl Source {
                 inputs.push(input);
             }
         }
-        let survey = Survey::of(&inputs)?;
-        match &survey.truncation {
+        let prescan = Prescan::of(&inputs)?;
+        match &prescan.truncation {
             Some(truncation) if !arguments.has(ALLOW_PARTIAL) => Err(format!(
                 "{truncation}; nothing was imported. {ALLOW_PARTIAL} imports what precedes it"
             )),
-            _ => Ok(Source::Files(inputs, Box::new(survey))),
+            _ => Ok(Source::Files(inputs, Box::new(prescan))),
         }
     }
 
     pub fn aux(&self) -> &AuxFields {
         match self {
-            Source::Files(_, survey) => &survey.aux,
+            Source::Files(_, prescan) => &prescan.aux,
             Source::Live(_) => &[],
         }
     }
@@ -242,7 +242,7 @@ impl Source {
     /// The slots that are loaded from each file.
     pub fn slots(&self) -> &[Vec<SlotRange>] {
         match self {
-            Source::Files(_, survey) => &survey.slots,
+            Source::Files(_, prescan) => &prescan.slots,
             Source::Live(_) => &[],
         }
     }
@@ -250,7 +250,7 @@ impl Source {
     /// `None` if an import of it cannot be resumed.
     fn bookmark(&self, arguments: &Arguments, target: &Endpoint) -> Option<Bookmark> {
         match self {
-            Source::Files(inputs, survey) if !survey.has_commands => {
+            Source::Files(inputs, prescan) if !prescan.has_commands => {
                 Bookmark::of(&inputs[0], &target.to_string(), arguments)
             }
             _ => None,
@@ -267,12 +267,12 @@ impl Source {
         mut loader: Loader,
         bookmark: Option<Bookmark>,
     ) -> Result<Omissions, String> {
-        let (inputs, survey) = match self {
+        let (inputs, prescan) = match self {
             Source::Live(servers) => {
                 scan::copy(servers, &mut loader)?;
                 return loader.finish();
             }
-            Source::Files(inputs, survey) => (inputs, survey),
+            Source::Files(inputs, prescan) => (inputs, prescan),
         };
         let resume_at = match &bookmark {
             Some(bookmark) if !arguments.has("--restart") => {
@@ -280,24 +280,26 @@ impl Source {
             }
             _ => 0,
         };
-        for (db, is_flushed) in (0..).zip(survey.flushed) {
+        for (db, is_flushed) in (0..).zip(prescan.flushed) {
             if is_flushed && arguments.has("--flush") {
                 loader.flush(db)?;
             }
         }
-        let loaded = load_files(inputs, survey, &mut loader, bookmark.as_ref(), resume_at);
+        let loaded = load_files(inputs, prescan, &mut loader, bookmark.as_ref(), resume_at);
         match (loaded.and_then(|()| loader.finish()), bookmark) {
             (Ok(omissions), bookmark) => {
                 bookmark.inspect(Bookmark::remove);
                 Ok(omissions)
             }
-            (Err(why), Some(bookmark)) => {
+            (Err(reason), Some(bookmark)) => {
                 bookmark.write(loader.pipeline.confirmed);
                 Err(format!(
-                    "{why}\ninterrupted: run the same command to resume"
+                    "{reason}\ninterrupted: run the same command to resume"
                 ))
             }
-            (Err(why), None) => Err(format!("{why}\ninterrupted: it is safe to import again")),
+            (Err(reason), None) => {
+                Err(format!("{reason}\ninterrupted: it is safe to import again"))
+            }
         }
     }
 }
@@ -305,57 +307,57 @@ impl Source {
 /// Keys that no command touches go straight to the target. The others wait for the replay.
 fn load_files(
     inputs: &[Input],
-    survey: &Survey,
+    prescan: &Prescan,
     loader: &mut Loader,
     bookmark: Option<&Bookmark>,
     resume_at: u64,
 ) -> Result<(), String> {
     let mut replay = Replay::new()?;
-    let mut progress = Progress::begin("importing", survey.bytes);
-    let (mut pieces, mut before, mut confirmed) = (0u64, 0, 0);
+    let mut progress = Progress::start("importing", prescan.bytes);
+    let (mut records, mut base_offset, mut confirmed) = (0u64, 0, 0);
     for (file, input) in inputs.iter().enumerate() {
-        replay.begin_file();
+        replay.start_file();
         loader.filter.slots = input.slots;
-        before += each_piece(input, &mut |piece, at| {
-            pieces += u64::from(piece.is_counted());
-            progress.tell(pieces, before + at);
+        base_offset += each_record(input, &mut |record, at| {
+            records += u64::from(record.is_counted());
+            progress.update(records, base_offset + at);
             if let Some(bookmark) = bookmark
                 && loader.pipeline.confirmed != confirmed
             {
                 confirmed = loader.pipeline.confirmed;
                 bookmark.write(confirmed);
             }
-            match piece {
-                Piece::Item(Item::Entry(entry), dialect) => {
+            match record {
+                InputRecord::Item(Item::Entry(entry), dialect) => {
                     if !entry.continues {
-                        loader.pipeline.done_with(before + at);
+                        loader.pipeline.set_position(base_offset + at);
                     }
-                    if survey.is_replayed(entry.db, entry.key) {
-                        replay.entry(&entry, dialect)?;
-                    } else if let Some(db) = survey.destination(entry.db)
-                        && (before + at >= resume_at || entry.is_cut || entry.continues)
+                    if prescan.is_replayed(entry.db, entry.key) {
+                        replay.load_entry(&entry, dialect)?;
+                    } else if let Some(db) = prescan.destination(entry.db)
+                        && (base_offset + at >= resume_at || entry.has_more || entry.continues)
                     {
-                        loader.entry(&Entry { db, ..entry }, dialect)?;
+                        loader.load_entry(&Entry { db, ..entry }, dialect)?;
                     }
                 }
-                Piece::Item(Item::Library(_), _) if !survey.has_catalog(file) => {}
-                Piece::Item(Item::Library(code), _) if survey.has_commands => {
-                    replay.library(code, loader)
+                InputRecord::Item(Item::Library(_), _) if !prescan.has_catalog(file) => {}
+                InputRecord::Item(Item::Library(code), _) if prescan.has_commands => {
+                    replay.load_library(code, loader)
                 }
-                Piece::Item(Item::Library(code), _) => loader.library(code)?,
-                Piece::Item(Item::LeftOut(left_out), _) => {
-                    if let Some(db) = survey.destination(left_out.db) {
-                        loader.left_out(&LeftOut { db, ..left_out })?;
+                InputRecord::Item(Item::Library(code), _) => loader.load_library(code)?,
+                InputRecord::Item(Item::Skipped(skipped), _) => {
+                    if let Some(db) = prescan.destination(skipped.db) {
+                        loader.record_skipped(&SkippedEntry { db, ..skipped })?;
                     }
                 }
-                Piece::Item(Item::About(..) | Item::End, _) | Piece::NoChecksum => {}
-                Piece::NoFormat => errln!(
+                InputRecord::Item(Item::Aux(..) | Item::End, _) | InputRecord::NoChecksum => {}
+                InputRecord::NoFormat => errln!(
                     "{input} does not state its format, so truncation cannot be detected. If release 1286908 \
                      wrote it, it has no field expiries, consumer groups or functions."
                 ),
-                Piece::Command(args) => replay.command(args, loader),
-                Piece::Truncated(how) => {
-                    let example = || format!("{input}, byte {at}: {how}");
+                InputRecord::Command(args) => replay.command(args, loader),
+                InputRecord::Truncated(reason) => {
+                    let example = || format!("{input}, byte {at}: {reason}");
                     loader
                         .omissions()
                         .add("the rest of a truncated file", example);
@@ -365,6 +367,6 @@ fn load_files(
         })?;
     }
     replay.finish(loader)?;
-    progress.end(loader.keys, survey.bytes);
+    progress.finish(loader.keys, prescan.bytes);
     Ok(())
 }

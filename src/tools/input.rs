@@ -129,16 +129,16 @@ impl Input {
 }
 
 fn decompress<'r>(raw: Box<dyn Read + 'r>) -> io::Result<Box<dyn Read + 'r>> {
-    let (magic, whole) = peek(raw, ZSTD_MAGIC.len())?;
+    let (magic, reader) = peek(raw, ZSTD_MAGIC.len())?;
     if magic.starts_with(GZIP_MAGIC) {
-        return Ok(Box::new(MultiGzDecoder::new(whole)));
+        return Ok(Box::new(MultiGzDecoder::new(reader)));
     }
     if magic == ZSTD_MAGIC || magic.get(1..) == Some(ZSTD_SKIPPABLE_MAGIC) {
-        let mut decoder = zstd::Decoder::new(whole)?;
+        let mut decoder = zstd::Decoder::new(reader)?;
         decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
         return Ok(Box::new(decoder));
     }
-    Ok(Box::new(whole))
+    Ok(Box::new(reader))
 }
 
 /// The first `count` bytes, or all if there are fewer, and a reader that still begins with them.

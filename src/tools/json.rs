@@ -5,7 +5,7 @@ use crate::rdb::{Dialect, Entry, Item, read_value};
 use crate::resp::format_double;
 use crate::value::{EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, Value, ValueRef};
 
-use super::loader::damaged;
+use super::loader::corrupt_value;
 
 /// The first line says this, and thereby promises a last line with `"end"`.
 pub const FORMAT: u64 = 2;
@@ -40,7 +40,7 @@ impl JsonWriter {
                 }
             }
             Item::Library(code) => self.libraries.push(code.to_vec()),
-            Item::About(name, slots) if *name == MISSING_SLOTS_FIELD.as_bytes() => {
+            Item::Aux(name, slots) if *name == MISSING_SLOTS_FIELD.as_bytes() => {
                 self.missing_slots.push(slots.to_vec())
             }
             Item::End => {
@@ -48,18 +48,18 @@ impl JsonWriter {
                     put(out, &format!("{{\"format\":{FORMAT}"));
                 }
                 put(out, ",\"end\":{\"functions\":");
-                each(*b"[]", self.libraries.iter(), out, |code, out| {
-                    text(code, out)
+                write_joined(*b"[]", self.libraries.iter(), out, |code, out| {
+                    write_text(code, out)
                 });
                 if !self.missing_slots.is_empty() {
                     put(out, ",\"missing_slots\":");
-                    each(*b"[]", self.missing_slots.iter(), out, |slots, out| {
-                        text(slots, out)
+                    write_joined(*b"[]", self.missing_slots.iter(), out, |slots, out| {
+                        write_text(slots, out)
                     });
                 }
                 put(out, "}}\n");
             }
-            Item::About(..) | Item::LeftOut(_) => {}
+            Item::Aux(..) | Item::Skipped(_) => {}
         }
         Ok(())
     }
@@ -67,13 +67,13 @@ impl JsonWriter {
 
 fn write_entry(entry: &Entry<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<(), String> {
     let value = read_value(entry.content, dialect, &EncodingLimits::default());
-    let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
+    let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
     put(out, "\"db\":");
     put(out, itoa::Buffer::new().format(entry.db));
     put(out, ",\"key\":");
-    text(entry.key, out);
+    write_text(entry.key, out);
     put(out, ",\"type\":");
-    text(value.type_name().as_bytes(), out);
+    write_text(value.type_name().as_bytes(), out);
     if entry.expires_at_ms != 0 {
         put(out, &format!(",\"expires_at_ms\":{}", entry.expires_at_ms));
     }
@@ -98,7 +98,7 @@ fn put(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-fn text(bytes: &[u8], out: &mut Vec<u8>) {
+fn write_text(bytes: &[u8], out: &mut Vec<u8>) {
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
     if bytes.iter().all(is_plain) {
         out.push(b'"');
@@ -126,17 +126,17 @@ fn text(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// A JSON member's name must be text, so a binary one is escaped. In a line that `escapes`, a backslash is too.
-fn name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
+fn write_name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
     match std::str::from_utf8(bytes) {
-        Ok(name) if escapes => text(name.replace('\\', "\\\\").as_bytes(), out),
-        Ok(_) => text(bytes, out),
-        Err(_) => text(bytes.escape_ascii().to_string().as_bytes(), out),
+        Ok(name) if escapes => write_text(name.replace('\\', "\\\\").as_bytes(), out),
+        Ok(_) => write_text(bytes, out),
+        Err(_) => write_text(bytes.escape_ascii().to_string().as_bytes(), out),
     }
     out.push(b':');
 }
 
 /// Writes elements with commas between.
-fn each<T>(
+fn write_joined<T>(
     brackets: [u8; 2],
     items: impl Iterator<Item = T>,
     out: &mut Vec<u8>,
@@ -154,19 +154,19 @@ fn each<T>(
 
 fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
     match value.view() {
-        ValueRef::String(string) => text(&string.as_bytes(), out),
-        ValueRef::List(list) => each(*b"[]", list.iter(), out, text),
-        ValueRef::Set(set) => each(*b"[]", set.iter(), out, |one, out| {
-            text(&one.to_bytes(), out)
+        ValueRef::String(string) => write_text(&string.as_bytes(), out),
+        ValueRef::List(list) => write_joined(*b"[]", list.iter(), out, write_text),
+        ValueRef::Set(set) => write_joined(*b"[]", set.iter(), out, |one, out| {
+            write_text(&one.to_bytes(), out)
         }),
         ValueRef::Hash(hash) => write_hash(hash, escapes, out),
         ValueRef::SortedSet(set) => {
-            each(
+            write_joined(
                 *b"{}",
                 set.range(0, set.len()),
                 out,
                 |(member, score), out| {
-                    name(member, escapes, out);
+                    write_name(member, escapes, out);
                     match score.is_finite() {
                         true => put(out, &format_double(score)),
                         false => put(out, &format!("\"{}\"", format_double(score))),
@@ -175,37 +175,37 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
             );
         }
         ValueRef::Stream(stream) => write_stream(stream, out),
-        ValueRef::Custom(own) => {
+        ValueRef::Custom(custom) => {
             let mut content = Vec::new();
-            own.write(&mut content);
+            custom.write(&mut content);
             put(
                 out,
-                &format!("{{\"version\":{},\"content\":", own.version()),
+                &format!("{{\"version\":{},\"content\":", custom.version()),
             );
-            text(&content, out);
+            write_text(&content, out);
             out.push(b'}');
         }
     }
 }
 
 fn write_hash(hash: &Hash, escapes: bool, out: &mut Vec<u8>) {
-    each(*b"{}", hash.iter(), out, |(field, value), out| {
-        name(field, escapes, out);
-        text(value, out);
+    write_joined(*b"{}", hash.iter(), out, |(field, value), out| {
+        write_name(field, escapes, out);
+        write_text(value, out);
     });
     if hash.next_expiry_ms().is_some() {
         put(out, ",\"field_expires_at_ms\":");
         let expiries = hash
             .iter()
             .filter_map(|(field, _)| Some((field, hash.expiry_ms(field)?)));
-        each(*b"{}", expiries, out, |(field, at_ms), out| {
-            name(field, escapes, out);
+        write_joined(*b"{}", expiries, out, |(field, at_ms), out| {
+            write_name(field, escapes, out);
             put(out, &at_ms.to_string());
         });
     }
 }
 
-fn id(id: StreamId) -> String {
+fn format_id(id: StreamId) -> String {
     format!("\"{}-{}\"", id.ms, id.seq)
 }
 
@@ -215,18 +215,21 @@ fn optional(number: Option<u64>) -> String {
 
 fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
     let entries = stream.range(StreamId::MIN, StreamId::MAX);
-    each(*b"[]", entries, out, |entry, out| {
+    write_joined(*b"[]", entries, out, |entry, out| {
         put(
             out,
             &format!("{{\"id\":\"{}-{}\",\"fields\":", entry.id.ms, entry.id.seq),
         );
         // A name may stand there twice.
-        each(*b"[]", entry.fields(), out, |(field, value), out| {
-            each(*b"[]", [field, value].into_iter(), out, text);
+        write_joined(*b"[]", entry.fields(), out, |(field, value), out| {
+            write_joined(*b"[]", [field, value].into_iter(), out, write_text);
         });
         out.push(b'}');
     });
-    let (last, deleted) = (id(stream.last_id()), id(stream.max_deleted_id()));
+    let (last, deleted) = (
+        format_id(stream.last_id()),
+        format_id(stream.max_deleted_id()),
+    );
     put(
         out,
         &format!(r#","stream":{{"last_id":{last},"max_deleted_id":{deleted}"#),
@@ -235,7 +238,7 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
         out,
         &format!(r#","entries_added":{},"groups":"#, stream.entries_added()),
     );
-    each(*b"[]", stream.groups(), out, |(name, group), out| {
+    write_joined(*b"[]", stream.groups(), out, |(name, group), out| {
         write_group(name, group, out)
     });
     if let Some(idempotency) = stream.idempotency() {
@@ -246,26 +249,26 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
 
 fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
     put(out, r#"{"name":"#);
-    text(name, out);
-    let (last, read) = (id(group.last_id), optional(group.entries_read));
+    write_text(name, out);
+    let (last, read) = (format_id(group.last_id), optional(group.entries_read));
     put(
         out,
         &format!(r#","last_id":{last},"entries_read":{read},"consumers":"#),
     );
-    each(*b"[]", group.consumers(), out, |consumer, out| {
+    write_joined(*b"[]", group.consumers(), out, |consumer, out| {
         put(out, r#"{"name":"#);
-        text(&consumer.name, out);
+        write_text(&consumer.name, out);
         let (seen, active) = (consumer.seen_ms, optional(consumer.active_ms));
         put(
             out,
             &format!(r#","seen_ms":{seen},"active_ms":{active},"pending":"#),
         );
-        each(
+        write_joined(
             *b"[]",
-            group.pending_with(consumer, StreamId::MIN),
+            group.pending_of(consumer, StreamId::MIN),
             out,
             |entry, out| {
-                let (id, at, count) = (id(entry.id), entry.delivered_ms, entry.deliveries);
+                let (id, at, count) = (format_id(entry.id), entry.delivered_ms, entry.deliveries);
                 put(
                     out,
                     &format!(r#"{{"id":{id},"delivered_ms":{at},"deliveries":{count}}}"#),
@@ -276,12 +279,12 @@ fn write_group(name: &[u8], group: &Group, out: &mut Vec<u8>) {
     });
     put(out, r#","released":"#);
     let released = group.released().filter_map(|id| group.pending_at(id));
-    each(*b"[]", released, out, |entry, out| {
+    write_joined(*b"[]", released, out, |entry, out| {
         put(
             out,
             &format!(
                 r#"{{"id":{},"deliveries":{}}}"#,
-                id(entry.id),
+                format_id(entry.id),
                 entry.deliveries
             ),
         );
@@ -307,12 +310,12 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut Vec<u8>) {
     let producers = idempotency.producers();
     let messages =
         producers.flat_map(|(producer, queue)| queue.map(move |message| (producer, message)));
-    each(*b"[]", messages, out, |(producer, (iid, entry)), out| {
+    write_joined(*b"[]", messages, out, |(producer, (iid, entry)), out| {
         put(out, r#"{"producer":"#);
-        text(producer, out);
+        write_text(producer, out);
         put(out, r#","iid":"#);
-        text(iid, out);
-        put(out, &format!(r#","id":{}}}"#, id(entry)));
+        write_text(iid, out);
+        put(out, &format!(r#","id":{}}}"#, format_id(entry)));
     });
     out.push(b'}');
 }
@@ -322,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_shown() {
+    fn keys_are_written_as_escaped_json_and_corrupt_values_fail() {
         let line = |key: &[u8], content: &[u8]| {
             let entry = Entry {
                 db: 3,
@@ -330,7 +333,7 @@ mod tests {
                 expires_at_ms: 7,
                 content,
                 continues: false,
-                is_cut: false,
+                has_more: false,
             };
             let (mut writer, mut out) = (JsonWriter::default(), Vec::new());
             writer.write(&Item::Entry(entry), Dialect::Redis, &mut out)?;

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use crate::backup_store::MISSING_SLOTS_FIELD;
 use crate::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
-use crate::rdb::{Dialect, Entry, Form, Item, write_value};
+use crate::rdb::{Dialect, Entry, Item, RdbFormat, write_value};
 use crate::resp::parse_double;
 use crate::value::{
     Custom, EncodingLimits, Group, Hash, Idempotency, IdempotencyWindow, Kind, List, Set,
@@ -14,7 +14,7 @@ use crate::value::{
 };
 
 use super::json::FORMAT;
-use super::pieces::{Each, Piece};
+use super::records::{InputRecord, RecordVisitor};
 
 /// What a line with a key may have. Anything else would be dropped silently, so it is an error.
 const MEMBERS: [&str; 11] = [
@@ -34,11 +34,11 @@ const MEMBERS: [&str; 11] = [
 /// What the reader puts into `"escaped"` of a line with such names; see [`legacy_name`].
 const LEGACY_ESCAPES: &str = "legacy";
 
-/// Calls `each` with the keys and function libraries of a file. Returns its length.
+/// Calls `visit` with the keys and function libraries of a file. Returns its length.
 ///
 /// # Errors
-/// A line is invalid, with its number; or those of `each`.
-pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
+/// A line is invalid, with its number; or those of `visit`.
+pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let mut file = BufReader::with_capacity(1 << 20, file);
     let (mut bytes, mut position, mut previous) = (Vec::new(), 0, None);
     let (mut awaits_end, mut is_empty, mut has_format) = (false, true, false);
@@ -60,12 +60,16 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
             continue;
         }
         is_empty = false;
-        let invalid = |why: &dyn std::fmt::Display| format!("line {number}, at byte {at}: {why}");
+        let invalid =
+            |reason: &dyn std::fmt::Display| format!("line {number}, at byte {at}: {reason}");
         let mut line: Json = match serde_json::from_slice(text) {
             Ok(line) => line,
             Err(error) if error.is_eof() && !bytes.ends_with(b"\n") => {
-                return each(Piece::Truncated("unexpected end of file inside a line"), at)
-                    .map(|()| at);
+                return visit(
+                    InputRecord::Truncated("unexpected end of file inside a line"),
+                    at,
+                )
+                .map(|()| at);
             }
             Err(error) => return Err(invalid(&error)),
         };
@@ -85,21 +89,24 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
         }
         let end = line.get("end");
         if end.is_none() || line.get("type").is_some() || line.get("key").is_some() {
-            let key = Key::read(&line, &previous).map_err(|why| invalid(&why))?;
-            each(Piece::Item(Item::Entry(key.entry()), Dialect::Redis), at)?;
+            let key = Key::read(&line, &previous).map_err(|reason| invalid(&reason))?;
+            visit(
+                InputRecord::Item(Item::Entry(key.entry()), Dialect::Redis),
+                at,
+            )?;
             previous = Some(key);
         }
         if let Some(end) = end {
             let libraries =
                 list(&end["functions"], bytes_of).ok_or_else(|| invalid(&"invalid \"end\""))?;
             for code in libraries {
-                each(Piece::Item(Item::Library(&code), Dialect::Redis), at)?;
+                visit(InputRecord::Item(Item::Library(&code), Dialect::Redis), at)?;
             }
             let missing = optional(&end["missing_slots"], |all| list(all, bytes_of));
             let missing = missing.ok_or_else(|| invalid(&"invalid \"end\""))?;
             for slots in missing.unwrap_or_default() {
-                let field = Item::About(MISSING_SLOTS_FIELD.as_bytes(), &slots);
-                each(Piece::Item(field, Dialect::Redis), at)?;
+                let field = Item::Aux(MISSING_SLOTS_FIELD.as_bytes(), &slots);
+                visit(InputRecord::Item(field, Dialect::Redis), at)?;
             }
             awaits_end = !bytes.ends_with(b"\n");
         }
@@ -108,11 +115,11 @@ pub fn each_line(file: impl Read, each: &mut Each<'_>) -> Result<u64, String> {
         return Err(format!("empty input: end of file at byte {position}"));
     }
     if !has_format {
-        each(Piece::NoFormat, position)?;
+        visit(InputRecord::NoFormat, position)?;
     }
     if awaits_end {
-        each(
-            Piece::Truncated("the last line, with \"end\" and a newline, is missing"),
+        visit(
+            InputRecord::Truncated("the last line, with \"end\" and a newline, is missing"),
             position,
         )?;
     }
@@ -149,7 +156,7 @@ impl Key {
             content: Vec::new(),
             continues: line["continues"] == true,
         };
-        write_value(value.view(), Form::Exact, &mut key.content);
+        write_value(value.view(), RdbFormat::Exact, &mut key.content);
         let is_continued = |before: &Key| (before.db, &before.name) == (key.db, &key.name);
         let is_divisible = ["list", "set", "hash", "zset"].contains(&kind);
         match !key.continues || is_divisible && previous.as_ref().is_some_and(is_continued) {
@@ -165,7 +172,7 @@ impl Key {
             expires_at_ms: self.expires_at_ms,
             content: &self.content,
             continues: self.continues,
-            is_cut: false,
+            has_more: false,
         }
     }
 }
@@ -258,7 +265,7 @@ fn value(kind: &str, line: &Json) -> Option<Value> {
         }
         "set" => {
             let members = list(json, bytes_of)?;
-            let mut set = Set::expecting(1, members.first()?, limits);
+            let mut set = Set::with_size_hint(1, members.first()?, limits);
             for member in members {
                 set.insert(&member, limits);
             }
@@ -348,13 +355,13 @@ fn group(json: &Json) -> Option<Group> {
     let mut group = Group::new(id(&json["last_id"])?, entries_read);
     for consumer in json["consumers"].as_array()? {
         let (name, seen_ms) = (bytes_of(&consumer["name"])?, consumer["seen_ms"].as_u64()?);
-        group.see(&name, seen_ms);
+        group.touch_consumer(&name, seen_ms);
         for entry in consumer["pending"].as_array()? {
             let (delivered_ms, deliveries) = (
                 entry["delivered_ms"].as_u64()?,
                 entry["deliveries"].as_u64()?,
             );
-            group.give(&name, id(&entry["id"])?, delivered_ms, deliveries, seen_ms);
+            group.assign(&name, id(&entry["id"])?, delivered_ms, deliveries, seen_ms);
         }
         group.set_active(&name, optional(&consumer["active_ms"], Json::as_u64)?);
     }

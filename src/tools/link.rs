@@ -24,15 +24,15 @@ impl Link {
     }
 
     /// Sends a command. An error reply is a [`Reply`].
-    pub fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Result<Reply, String> {
-        let reply = self.remote.call(words);
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Reply, String> {
+        let reply = self.remote.call(args);
         reply.map_err(|error| format!("{}: {error}", self.endpoint))
     }
 
     /// Sends a command and returns the text of its reply. An error reply is an `Err`.
-    pub fn ask(&mut self, words: &[&str]) -> Result<String, String> {
-        let reply = self.call(words)?.ok();
-        let reply = reply.map_err(|error| format!("{}: {}: {error}", self.endpoint, words[0]))?;
+    pub fn call_text(&mut self, args: &[&str]) -> Result<String, String> {
+        let reply = self.call(args)?.ok();
+        let reply = reply.map_err(|error| format!("{}: {}: {error}", self.endpoint, args[0]))?;
         Ok(reply.text())
     }
 
@@ -48,14 +48,14 @@ impl Link {
 
     /// A section of `INFO`. A refusal is an `Err`.
     pub fn info(&mut self, section: &str) -> Result<Info, String> {
-        self.ask(&["INFO", section]).map(Info)
+        self.call_text(&["INFO", section]).map(Info)
     }
 
     /// `CLUSTER SLOTS`, sorted by slot.
     pub fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotOwner>, String> {
         let slots = self.call(&["CLUSTER", "SLOTS"])?.ok();
         let slots =
-            slots.map_err(|why| format!("{}: CLUSTER SLOTS failed: {why}", self.endpoint))?;
+            slots.map_err(|reason| format!("{}: CLUSTER SLOTS failed: {reason}", self.endpoint))?;
         let ranges = slots.items().iter().map(|range| slot_range(range, seed));
         let ranges: Option<Vec<SlotOwner>> = ranges.collect();
         let mut ranges =
@@ -91,13 +91,18 @@ fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotOwner> {
 
 /// The addresses of the masters in `CLUSTER NODES` that own slots, except the asked node and its master.
 pub fn other_masters(nodes: &str) -> Vec<&str> {
-    let nodes: Vec<Vec<&str>> = nodes.lines().map(|one| one.split(' ').collect()).collect();
-    let own = nodes.iter().find_map(|node| match node[..] {
+    let nodes: Vec<Vec<&str>> = nodes
+        .lines()
+        .map(|line| line.split(' ').collect())
+        .collect();
+    let myself = nodes.iter().find_map(|node| match node[..] {
         [id, _, flags, master, ..] if flags.contains("myself") => Some([id, master]),
         _ => None,
     });
     let others = nodes.iter().filter_map(|node| match node[..] {
-        [id, address, _, _, _, _, _, _, _slots, ..] if own.is_none_or(|own| !own.contains(&id)) => {
+        [id, address, _, _, _, _, _, _, _slots, ..]
+            if myself.is_none_or(|myself| !myself.contains(&id)) =>
+        {
             address.split('@').next()
         }
         _ => None,
@@ -115,8 +120,8 @@ mod tests {
                      b h:3@4,name master,fail - 0 0 2 disconnected 100-199 300\n\
                      c h:5@6 slave a 0 0 1 connected\n\
                      d h:7@8 master - 0 0 0 connected\n";
-        for own in ["h:1@2 ", "h:5@6 "] {
-            let nodes = nodes.replace(own, &format!("{own}myself,"));
+        for myself in ["h:1@2 ", "h:5@6 "] {
+            let nodes = nodes.replace(myself, &format!("{myself}myself,"));
             assert_eq!(other_masters(&nodes), ["h:3"]);
         }
     }

@@ -4,13 +4,15 @@
 
 use crate::clock;
 use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{Dialect, Entry, Form, LeftOut, read_value, seal, version_for, write_value};
+use crate::rdb::{
+    Dialect, Entry, RdbFormat, SkippedEntry, read_value, seal, version_for, write_value,
+};
 use crate::replicaof::append;
 use crate::resp_client::{Info, Reply};
 use crate::value::{EncodingLimits, Value, ValueRef};
 
 use super::filter::Filter;
-use super::outcome::{Omissions, show_key};
+use super::outcome::{Omissions, format_key};
 use super::output::outln;
 use super::pipeline::Pipeline;
 
@@ -25,7 +27,7 @@ pub struct Loader {
     expired: u64,
     filtered: u64,
     /// Whether the first part of the current key was sent.
-    is_taken: bool,
+    is_admitted: bool,
     evicted_before: Option<u64>,
     payload: Vec<u8>,
 }
@@ -41,7 +43,7 @@ impl Loader {
             keys: 0,
             expired: 0,
             filtered: 0,
-            is_taken: false,
+            is_admitted: false,
             payload: Vec::new(),
         })
     }
@@ -70,18 +72,22 @@ impl Loader {
     ///
     /// # Errors
     /// The value is damaged, or the pipeline's.
-    pub fn entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
+    pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
         if !entry.continues {
-            self.is_taken = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
+            self.is_admitted = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
         }
-        if !self.is_taken {
+        if !self.is_admitted {
             return Ok(());
         }
         // It must not expire between two parts.
-        let at_ms = if entry.is_cut { 0 } else { entry.expires_at_ms };
+        let at_ms = if entry.has_more {
+            0
+        } else {
+            entry.expires_at_ms
+        };
         let value = || {
             let value = read_value(entry.content, dialect, &EncodingLimits::default());
-            value.ok_or_else(|| damaged(entry.db, entry.key))
+            value.ok_or_else(|| corrupt_value(entry.db, entry.key))
         };
         if entry.continues {
             return self.append(entry.key, at_ms, &value()?);
@@ -106,7 +112,7 @@ impl Loader {
     ///
     /// # Errors
     /// The pipeline's.
-    pub fn value(
+    pub fn load_value(
         &mut self,
         db: u64,
         key: &[u8],
@@ -120,7 +126,7 @@ impl Loader {
             return self.set(key, at_ms, &string.as_bytes());
         }
         self.payload.clear();
-        write_value(value, Form::Exact, &mut self.payload);
+        write_value(value, RdbFormat::Exact, &mut self.payload);
         let is_divisible = !matches!(value, ValueRef::Stream(_) | ValueRef::Custom(_));
         if is_divisible && self.payload.len() > RDB_PART_BYTES {
             self.payload = Vec::new();
@@ -152,7 +158,7 @@ impl Loader {
     }
 
     fn append(&mut self, key: &[u8], at_ms: u64, value: &Value) -> Result<(), String> {
-        append(key, value, &mut |words| self.pipeline.push(words))?;
+        append(key, value, &mut |args| self.pipeline.push(args))?;
         match at_ms {
             0 => Ok(()),
             _ => self
@@ -165,8 +171,8 @@ impl Loader {
     ///
     /// # Errors
     /// The pipeline's.
-    pub fn library(&mut self, code: &[u8]) -> Result<(), String> {
-        let answer = match self.filter.wants_all() {
+    pub fn load_library(&mut self, code: &[u8]) -> Result<(), String> {
+        let reply = match self.filter.wants_all() {
             true => self
                 .pipeline
                 .call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code])?,
@@ -174,7 +180,7 @@ impl Loader {
         };
         let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let header = String::from_utf8_lossy(header.trim_ascii());
-        match answer {
+        match reply {
             Reply::Error(why)
                 if why.starts_with("ERR Library") && why.ends_with("already exists") =>
             {
@@ -193,10 +199,15 @@ impl Loader {
     ///
     /// # Errors
     /// The filter's.
-    pub fn left_out(&mut self, left_out: &LeftOut<'_>) -> Result<(), String> {
-        let LeftOut { db, key, what } = *left_out;
-        if is_loss(left_out) && (key.is_empty() || self.filter.wants(db, key)?) {
-            self.omissions().add(what, || show_left_out(left_out));
+    pub fn record_skipped(&mut self, skipped: &SkippedEntry<'_>) -> Result<(), String> {
+        let SkippedEntry {
+            db,
+            key,
+            description,
+        } = *skipped;
+        if is_loss(skipped) && (key.is_empty() || self.filter.wants(db, key)?) {
+            self.omissions()
+                .add(description, || format_skipped(skipped));
         }
         Ok(())
     }
@@ -271,18 +282,18 @@ fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
 }
 
 /// Old files hold empty collections, which Redis skips too.
-pub fn is_loss(left_out: &LeftOut<'_>) -> bool {
-    !left_out.what.ends_with(" without elements")
+pub fn is_loss(skipped: &SkippedEntry<'_>) -> bool {
+    !skipped.description.ends_with(" without elements")
 }
 
 /// Its key. A module's global data has none.
-pub fn show_left_out(left_out: &LeftOut<'_>) -> String {
-    match left_out.key {
+pub fn format_skipped(skipped: &SkippedEntry<'_>) -> String {
+    match skipped.key {
         [] => String::new(),
-        key => show_key(left_out.db, key),
+        key => format_key(skipped.db, key),
     }
 }
 
-pub fn damaged(db: u64, key: &[u8]) -> String {
-    format!("corrupt value in {}", show_key(db, key))
+pub fn corrupt_value(db: u64, key: &[u8]) -> String {
+    format!("corrupt value in {}", format_key(db, key))
 }

@@ -22,8 +22,10 @@ pub fn find(path: &Path) -> Result<Option<PathBuf>, String> {
     if !path.is_dir() {
         return Ok(is_manifest(path).then(|| path.into()));
     }
-    let named = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-    let items = fs::read_dir(path).map_err(|error| named(&error))?.flatten();
+    let with_path = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
+    let items = fs::read_dir(path)
+        .map_err(|error| with_path(&error))?
+        .flatten();
     // Redis writes a new manifest under this name, and then renames it.
     let items = items.filter(|item| !item.file_name().as_encoded_bytes().starts_with(b"temp-"));
     let mut manifests = items
@@ -31,8 +33,8 @@ pub fn find(path: &Path) -> Result<Option<PathBuf>, String> {
         .filter(|path| is_manifest(path));
     match (manifests.next(), manifests.next()) {
         (Some(manifest), None) => Ok(Some(manifest)),
-        (None, _) => Err(named(&"a folder without a manifest: name the file")),
-        _ => Err(named(&"several manifests: name one")),
+        (None, _) => Err(with_path(&"a folder without a manifest: name the file")),
+        _ => Err(with_path(&"several manifests: name one")),
     }
 }
 
@@ -41,31 +43,33 @@ pub fn find(path: &Path) -> Result<Option<PathBuf>, String> {
 /// # Errors
 /// The manifest is invalid or truncated.
 pub fn files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
-    let named = |why: &dyn std::fmt::Display| format!("{}: {why}", manifest.display());
+    let with_path = |reason: &dyn std::fmt::Display| format!("{}: {reason}", manifest.display());
     let mut text = String::new();
-    let file = backup_store::open(manifest).map_err(|why| named(&why))?;
+    let file = backup_store::open(manifest).map_err(|reason| with_path(&reason))?;
     let read = file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text);
-    read.map_err(|error| named(&error))?;
+    read.map_err(|error| with_path(&error))?;
     if !text.ends_with('\n') {
-        return Err(named(&"truncated: it does not end with a newline"));
+        return Err(with_path(&"truncated: it does not end with a newline"));
     }
     let mut listed = Vec::new();
     for line in text.trim_start_matches('\u{feff}').lines() {
         if !line.trim().is_empty() && !line.starts_with('#') {
-            let invalid = || named(&format!("invalid line '{line}'"));
-            listed.push(Listed::parse(line).ok_or_else(invalid)?);
+            let invalid = || with_path(&format!("invalid line '{line}'"));
+            listed.push(ManifestEntry::parse(line).ok_or_else(invalid)?);
         }
     }
     listed.sort();
     if let Some(name) = unlisted_increment(manifest, &listed) {
-        return Err(named(&format!("truncated or outdated: it lacks {name}")));
+        return Err(with_path(&format!(
+            "truncated or outdated: it lacks {name}"
+        )));
     }
     let current = listed.iter().filter(|file| file.kind != Kind::History);
     let paths: Vec<PathBuf> = current
         .map(|file| manifest.with_file_name(&file.name))
         .collect();
     match paths.is_empty() {
-        true => Err(named(&"it lists no file")),
+        true => Err(with_path(&"it lists no file")),
         false => Ok(paths),
     }
 }
@@ -79,14 +83,14 @@ enum Kind {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Listed {
+struct ManifestEntry {
     kind: Kind,
     sequence: u64,
     name: String,
 }
 
-impl Listed {
-    fn parse(line: &str) -> Option<Listed> {
+impl ManifestEntry {
+    fn parse(line: &str) -> Option<ManifestEntry> {
         // A name with spaces is quoted, as in an inline command.
         let mut decoder = Decoder::default();
         let Ok(Decoded::Inline(_)) = decoder.decode(format!("{line}\n").as_bytes()) else {
@@ -97,7 +101,7 @@ impl Listed {
             let at = (0..words.len()).step_by(2).find(|at| words.is(*at, name))?;
             std::str::from_utf8(words.at(at + 1)?).ok()
         };
-        Some(Listed {
+        Some(ManifestEntry {
             kind: match value("type")? {
                 "h" => Kind::History,
                 "b" => Kind::Base,
@@ -112,7 +116,7 @@ impl Listed {
 
 /// An increment with content beside the manifest that is newer than all it lists: the only trace of a manifest
 /// that was cut between two lines.
-fn unlisted_increment(manifest: &Path, listed: &[Listed]) -> Option<String> {
+fn unlisted_increment(manifest: &Path, listed: &[ManifestEntry]) -> Option<String> {
     let prefix = manifest.file_stem()?.to_str()?;
     let increments = listed
         .iter()

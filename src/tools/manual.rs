@@ -54,7 +54,7 @@ fn tool_name() -> Arg {
 }
 
 fn named_tool(arguments: &Arguments) -> Option<&'static Tool> {
-    Tool::named(arguments.words.first()?)
+    Tool::named(arguments.positional.first()?)
 }
 
 /// The answer to `quorate --help`.
@@ -112,7 +112,7 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
         Run::ServerArguments(_) => tool.command().args(&directives),
     });
     let mut command = server().args(&directives).subcommands(tools);
-    let shell: Shell = arguments.words[0].parse()?;
+    let shell: Shell = arguments.positional[0].parse()?;
     // The generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "quorate", &mut script);

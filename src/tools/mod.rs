@@ -52,16 +52,16 @@ mod manual;
 mod options;
 mod outcome;
 mod output;
-mod pieces;
 mod pipeline;
+mod prescan;
 mod progress;
+mod records;
 mod replay;
 mod restore;
 mod scan;
 mod servers;
 mod snapshot;
 mod status;
-mod survey;
 mod verify;
 
 use std::fs;
@@ -72,7 +72,7 @@ use clap::Command;
 use clap::error::{ContextKind, ContextValue};
 
 use crate::config::help::{self, Query};
-use crate::value::custom::carry_others;
+use crate::value::custom::allow_unknown_types;
 
 use arguments::Arguments;
 use outcome::Failure;
@@ -129,7 +129,7 @@ impl Tool {
     }
 
     fn run(&self, args: &[String]) -> Result<(), Failure> {
-        carry_others();
+        allow_unknown_types();
         match self.run {
             Run::Parsed(run) => {
                 if let Some(arguments) = Arguments::read(self.command(), args)? {
@@ -151,7 +151,7 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
     output::redact_passwords_of(args);
     let is_file = !RESERVED.contains(&word.as_str()) && is_config_file(word, rest);
     if let Some(tool) = Tool::named(word).filter(|_| !is_file) {
-        return Some(conclude(&format!("quorate {word}"), tool.run(rest)));
+        return Some(exit_code(&format!("quorate {word}"), tool.run(rest)));
     }
     let similar = if is_file { None } else { similar_tool(word) };
     if let Some(name) = &similar {
@@ -162,11 +162,11 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
         Some(Query::Version) => out(help::version().as_bytes()),
         None => return similar.map(|_| ExitCode::FAILURE),
     }
-    Some(conclude("quorate", Ok(())))
+    Some(exit_code("quorate", Ok(())))
 }
 
-fn conclude(program: &str, result: Result<(), Failure>) -> ExitCode {
-    match result.and_then(|()| output::failure().map_or(Ok(()), |why| Err(why.into()))) {
+fn exit_code(program: &str, result: Result<(), Failure>) -> ExitCode {
+    match result.and_then(|()| output::failure().map_or(Ok(()), |reason| Err(reason.into()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if let Some(message) = failure.message() {

@@ -8,11 +8,11 @@ use clap::{Arg, ArgAction, Command, ValueHint};
 use super::outcome::ALLOW_PARTIAL;
 
 /// The prefix of the connection options for the source, in a tool that talks to two servers.
-pub const SOURCE: &str = "--source-";
+pub const SOURCE_PREFIX: &str = "--source-";
 
 /// Passwords in the environment. `redis-cli` reads the first.
-pub const PASSWORD: &str = "REDISCLI_AUTH";
-pub const SOURCE_PASSWORD: &str = "QUORATE_SOURCE_AUTH";
+pub const PASSWORD_ENV: &str = "REDISCLI_AUTH";
+pub const SOURCE_PASSWORD_ENV: &str = "QUORATE_SOURCE_AUTH";
 
 pub const SERVER_NOTE: &str = "\
 A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).";
@@ -31,9 +31,9 @@ const CONNECTION: [(&str, &str, &str); 7] = [
 ];
 
 /// A required positional argument.
-pub fn word(name: &'static str, help: &'static str) -> Arg {
-    let word = Arg::new(name).required(true).help(help);
-    word.value_hint(ValueHint::AnyPath)
+pub fn positional(name: &'static str, help: &'static str) -> Arg {
+    let arg = Arg::new(name).required(true).help(help);
+    arg.value_hint(ValueHint::AnyPath)
 }
 
 /// An option without a value. `name` has its dashes, and is also the id.
@@ -56,7 +56,7 @@ pub fn option(name: &str, value: &str, help: &str) -> Arg {
 
 /// `--tls`, `--user` and so on.
 pub fn connection() -> Vec<Arg> {
-    connection_options("--", PASSWORD, "Connection")
+    connection_options("--", PASSWORD_ENV, "Connection")
 }
 
 /// Adds the options and notes of a tool that moves data from or to one server.
@@ -67,7 +67,11 @@ pub fn with_server(command: Command) -> Command {
 
 /// As [`with_server`], for a source and a target.
 pub fn with_two_servers(command: Command) -> Command {
-    let source = connection_options(SOURCE, SOURCE_PASSWORD, "Connection to the source");
+    let source = connection_options(
+        SOURCE_PREFIX,
+        SOURCE_PASSWORD_ENV,
+        "Connection to the source",
+    );
     with_server(command).args(source).after_help(format!(
         "{SERVER_NOTE}\nThe source uses the target's certificates unless it has its own.\n\n{EXIT_NOTE}"
     ))
@@ -95,7 +99,7 @@ fn connection_options(prefix: &str, variable: &str, heading: &'static str) -> Ve
         options.push(option(&format!("{prefix}{name}"), value, &help));
     }
     let options = options.into_iter();
-    options.map(|one| one.help_heading(heading)).collect()
+    options.map(|arg| arg.help_heading(heading)).collect()
 }
 
 /// Values for help and completion. Any other is accepted too, and left to the tool to judge.

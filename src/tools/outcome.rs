@@ -87,7 +87,7 @@ impl Omissions {
 
     /// Records a key that is left out.
     pub fn add_key(&mut self, reason: &str, db: u64, key: &[u8]) {
-        self.add(reason, || show_key(db, key));
+        self.add(reason, || format_key(db, key));
     }
 
     /// Names the omissions on standard error.
@@ -104,7 +104,7 @@ impl Omissions {
     ///
     /// # Errors
     /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
-    pub fn conclude(&self, arguments: &Arguments) -> Result<(), Failure> {
+    pub fn finish(&self, arguments: &Arguments) -> Result<(), Failure> {
         self.print();
         let total: u64 = self.reasons.values().map(|(count, _)| count).sum();
         match total == 0 || arguments.has(ALLOW_PARTIAL) {
@@ -117,17 +117,17 @@ impl Omissions {
 }
 
 /// A key for a message: as text where it is UTF-8, and shortened.
-pub fn show_key(db: u64, key: &[u8]) -> String {
-    let mut shown = String::new();
+pub fn format_key(db: u64, key: &[u8]) -> String {
+    let mut text = String::new();
     for chunk in key[..key.len().min(KEY_BYTES_MAX)].utf8_chunks() {
         for character in chunk.valid().chars() {
             match character.is_control() {
-                true => shown.extend(character.escape_default()),
-                false => shown.push(character),
+                true => text.extend(character.escape_default()),
+                false => text.push(character),
             }
         }
-        shown.push_str(&chunk.invalid().escape_ascii().to_string());
+        text.push_str(&chunk.invalid().escape_ascii().to_string());
     }
     let more = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
-    format!("database {db}: '{shown}{more}'")
+    format!("database {db}: '{text}{more}'")
 }

@@ -11,12 +11,12 @@ use crate::resp::{Args, Decoded, Decoder, parse_int};
 use crate::resp_client::{Endpoint, Info, Reply, RespClient};
 use crate::slot::slot_of;
 
-use super::groups::{Group, own_slots};
+use super::groups::{Group, local_slots};
 use super::link::Link;
 use super::outcome::Omissions;
 
 /// Batches that are sent before the first is answered: one is carried out while the next is made.
-const UNDER_WAY_MAX: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;
 
 /// Errors that would come for all that follows as well.
 const FATAL: &[&str] = &[
@@ -34,14 +34,14 @@ const FATAL: &[&str] = &[
 
 /// The commands of a batch that go to one group.
 #[derive(Clone, Default)]
-struct Share {
+struct GroupBatch {
     bytes: Vec<u8>,
     commands: usize,
 }
 
 struct Batch {
     /// By group.
-    shares: Vec<Share>,
+    parts: Vec<GroupBatch>,
     /// The database that is selected at its start.
     db: u64,
     /// How much of the file is done with once it is answered.
@@ -50,14 +50,14 @@ struct Batch {
 
 /// Sends commands in batches.
 pub struct Pipeline {
-    /// In slot order. `remotes` and `shares` have an element for each.
+    /// In slot order. `remotes` and `parts` have an element for each.
     groups: Vec<Group>,
     remotes: Vec<RespClient>,
-    shares: Vec<Share>,
-    /// Of all `shares`.
+    parts: Vec<GroupBatch>,
+    /// Of all `parts`.
     bytes: usize,
     position: u64,
-    under_way: VecDeque<Batch>,
+    in_flight: VecDeque<Batch>,
     /// The selected database: now, and at the start of the batch that is being filled.
     db: u64,
     batch_db: u64,
@@ -84,7 +84,7 @@ impl Pipeline {
         let connect = |group: &Group| {
             let link = Link::connect(group.endpoint.clone(), timeout);
             link.map(|link| link.remote)
-                .map_err(|why| group.explain(why))
+                .map_err(|reason| group.add_context(reason))
         };
         let remotes = groups.iter().map(connect).collect::<Result<_, _>>()?;
         let mut pipeline = Pipeline::new(groups, remotes);
@@ -94,12 +94,12 @@ impl Pipeline {
 
     fn new(groups: Vec<Group>, remotes: Vec<RespClient>) -> Pipeline {
         Pipeline {
-            shares: vec![Share::default(); groups.len()],
+            parts: vec![GroupBatch::default(); groups.len()],
             groups,
             remotes,
             bytes: 0,
             position: 0,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             db: 0,
             batch_db: 0,
             databases: BTreeMap::new(),
@@ -121,7 +121,7 @@ impl Pipeline {
         let infos = self.call_groups(&["INFO", "cluster"])?;
         let mut groups = self.groups.iter().zip(infos);
         groups.try_for_each(|(group, info)| {
-            own_slots(&Info::of(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
+            local_slots(&Info::of(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
         })
     }
 
@@ -188,7 +188,7 @@ impl Pipeline {
     ) -> Result<Reply, String> {
         self.finish()?;
         let reply = self.remotes[group].call(args);
-        reply.map_err(|error| self.groups[group].explain(broken(error)))
+        reply.map_err(|error| self.groups[group].add_context(connection_lost(error)))
     }
 
     /// As [`Pipeline::call`], in every group.
@@ -216,9 +216,9 @@ impl Pipeline {
             order.push(group);
         }
         for (remote, requests) in self.remotes.iter_mut().zip(requests) {
-            remote.send(&requests).map_err(broken)?;
+            remote.send(&requests).map_err(connection_lost)?;
         }
-        let reply = |group: usize| self.remotes[group].reply().map_err(broken);
+        let reply = |group: usize| self.remotes[group].reply().map_err(connection_lost);
         order.into_iter().map(reply).collect()
     }
 
@@ -237,16 +237,16 @@ impl Pipeline {
 
     #[inline]
     fn append<A: AsRef<[u8]>>(&mut self, group: usize, args: &[A]) {
-        let share = &mut self.shares[group];
-        let before = share.bytes.len();
-        encode_command(args, &mut share.bytes);
-        share.commands += 1;
-        self.bytes += share.bytes.len() - before;
+        let part = &mut self.parts[group];
+        let before = part.bytes.len();
+        encode_command(args, &mut part.bytes);
+        part.commands += 1;
+        self.bytes += part.bytes.len() - before;
     }
 
     /// All up to this byte of the file was pushed.
     #[inline]
-    pub fn done_with(&mut self, position: u64) {
+    pub fn set_position(&mut self, position: u64) {
         self.position = position;
     }
 
@@ -256,8 +256,8 @@ impl Pipeline {
     /// As [`Pipeline::push`].
     fn finish(&mut self) -> Result<(), String> {
         self.send()?;
-        while !self.under_way.is_empty() {
-            self.take_answers()?;
+        while !self.in_flight.is_empty() {
+            self.read_replies()?;
         }
         Ok(())
     }
@@ -267,29 +267,29 @@ impl Pipeline {
             return Ok(());
         }
         let batch = Batch {
-            shares: self.shares.iter_mut().map(std::mem::take).collect(),
+            parts: self.parts.iter_mut().map(std::mem::take).collect(),
             db: std::mem::replace(&mut self.batch_db, self.db),
             position: self.position,
         };
-        for (group, share) in batch.shares.iter().enumerate() {
-            let sent = self.remotes[group].send(&share.bytes);
-            sent.map_err(|error| self.groups[group].explain(broken(error)))?;
+        for (group, part) in batch.parts.iter().enumerate() {
+            let sent = self.remotes[group].send(&part.bytes);
+            sent.map_err(|error| self.groups[group].add_context(connection_lost(error)))?;
         }
-        self.under_way.push_back(batch);
-        match self.under_way.len() > UNDER_WAY_MAX {
-            true => self.take_answers(),
+        self.in_flight.push_back(batch);
+        match self.in_flight.len() > IN_FLIGHT_MAX {
+            true => self.read_replies(),
             false => Ok(()),
         }
     }
 
-    fn take_answers(&mut self) -> Result<(), String> {
-        let Some(batch) = self.under_way.pop_front() else {
+    fn read_replies(&mut self) -> Result<(), String> {
+        let Some(batch) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        for (group, share) in batch.shares.iter().enumerate() {
-            let errors = self.read_errors(group, share.commands);
-            let errors = errors.map_err(|why| self.groups[group].explain(why))?;
-            self.record(share, batch.db, &errors)?;
+        for (group, part) in batch.parts.iter().enumerate() {
+            let errors = self.read_errors(group, part.commands);
+            let errors = errors.map_err(|reason| self.groups[group].add_context(reason))?;
+            self.record_errors(part, batch.db, &errors)?;
         }
         if self.omissions.is_empty() {
             self.confirmed = batch.position;
@@ -301,7 +301,7 @@ impl Pipeline {
     fn read_errors(&mut self, group: usize, count: usize) -> Result<Vec<(usize, String)>, String> {
         let mut errors = Vec::new();
         for number in 0..count {
-            let Some(error) = self.remotes[group].skip_reply().map_err(broken)? else {
+            let Some(error) = self.remotes[group].skip_reply().map_err(connection_lost)? else {
                 continue;
             };
             if FATAL.iter().any(|code| error.starts_with(code)) {
@@ -313,13 +313,13 @@ impl Pipeline {
     }
 
     /// Names the keys of the commands that were refused, by their numbers in a share that begins in `db`.
-    fn record(
+    fn record_errors(
         &mut self,
-        share: &Share,
+        part: &GroupBatch,
         mut db: u64,
         errors: &[(usize, String)],
     ) -> Result<(), String> {
-        let (mut decoder, mut rest) = (Decoder::default(), &share.bytes[..]);
+        let (mut decoder, mut rest) = (Decoder::default(), &part.bytes[..]);
         let mut errors = errors.iter().peekable();
         for number in 0.. {
             let Some((_, next)) = errors.peek() else {
@@ -347,6 +347,6 @@ impl Pipeline {
     }
 }
 
-fn broken(error: io::Error) -> String {
+fn connection_lost(error: io::Error) -> String {
     format!("connection lost: {error}")
 }

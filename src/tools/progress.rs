@@ -6,52 +6,52 @@ use std::time::{Duration, Instant};
 use super::output::{self, errln};
 
 /// How often it is told, to a terminal and to a file.
-const TOLD_EVERY: Duration = Duration::from_millis(200);
-const NOTED_EVERY: Duration = Duration::from_secs(10);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Characters of the bar.
-const BAR: usize = 30;
+const BAR_WIDTH: usize = 30;
 
 pub struct Progress {
-    what: &'static str,
+    label: &'static str,
     /// Bytes in all; 0: nobody knows.
-    whole: u64,
-    begun: Instant,
-    told: Instant,
-    is_seen: bool,
+    total_bytes: u64,
+    started: Instant,
+    printed_at: Instant,
+    is_terminal: bool,
 }
 
 impl Progress {
-    pub fn begin(what: &'static str, whole: u64) -> Progress {
+    pub fn start(label: &'static str, total_bytes: u64) -> Progress {
         Progress {
-            what,
-            whole,
-            begun: Instant::now(),
-            told: Instant::now(),
-            is_seen: stderr().is_terminal(),
+            label,
+            total_bytes,
+            started: Instant::now(),
+            printed_at: Instant::now(),
+            is_terminal: stderr().is_terminal(),
         }
     }
 
     /// So many keys, and bytes, are done.
     #[inline]
-    pub fn tell(&mut self, keys: u64, bytes: u64) {
+    pub fn update(&mut self, keys: u64, bytes: u64) {
         // Asking the clock for each key would cost more than many of them do.
         if keys.is_multiple_of(1024) {
-            self.tell_now_and_then(keys, bytes);
+            self.update_batch(keys, bytes);
         }
     }
 
-    /// As [`Progress::tell`], for a caller that works in batches.
-    pub fn tell_now_and_then(&mut self, keys: u64, bytes: u64) {
-        let every = if self.is_seen {
-            TOLD_EVERY
+    /// As [`Progress::update`], for a caller that works in batches.
+    pub fn update_batch(&mut self, keys: u64, bytes: u64) {
+        let interval = if self.is_terminal {
+            REDRAW_INTERVAL
         } else {
-            NOTED_EVERY
+            LOG_INTERVAL
         };
-        if self.told.elapsed() >= every {
-            self.told = Instant::now();
+        if self.printed_at.elapsed() >= interval {
+            self.printed_at = Instant::now();
             let line = self.line(keys, bytes);
-            match self.is_seen {
+            match self.is_terminal {
                 true => output::err(format_args!("\r{line}\x1b[K")),
                 false => errln!("{line}"),
             }
@@ -59,25 +59,25 @@ impl Progress {
     }
 
     fn line(&self, keys: u64, bytes: u64) -> String {
-        let seconds = self.begun.elapsed().as_secs_f64().max(0.001);
+        let seconds = self.started.elapsed().as_secs_f64().max(0.001);
         let rate = format!("{keys} keys, {:.0} per second", keys as f64 / seconds);
         let megabytes = bytes / 1_000_000;
-        match self.whole {
-            0 => format!("{}: {megabytes} MB, {rate}", self.what),
-            whole => {
-                let share = bytes.min(whole) as f64 / whole as f64;
-                let full = (share * BAR as f64) as usize;
-                let bar = format!("{}{}", "#".repeat(full), ".".repeat(BAR - full));
-                format!("{}: [{bar}] {:.0} %, {rate}", self.what, share * 100.0)
+        match self.total_bytes {
+            0 => format!("{}: {megabytes} MB, {rate}", self.label),
+            total_bytes => {
+                let fraction = bytes.min(total_bytes) as f64 / total_bytes as f64;
+                let full = (fraction * BAR_WIDTH as f64) as usize;
+                let bar = format!("{}{}", "#".repeat(full), ".".repeat(BAR_WIDTH - full));
+                format!("{}: [{bar}] {:.0} %, {rate}", self.label, fraction * 100.0)
             }
         }
     }
 
     /// It is done.
-    pub fn end(self, keys: u64, bytes: u64) {
+    pub fn finish(self, keys: u64, bytes: u64) {
         let line = self.line(keys, bytes);
-        let start = if self.is_seen { "\r" } else { "" };
-        let end = if self.is_seen { "\x1b[K" } else { "" };
+        let start = if self.is_terminal { "\r" } else { "" };
+        let end = if self.is_terminal { "\x1b[K" } else { "" };
         errln!("{start}{line}{end}");
     }
 }

@@ -10,13 +10,13 @@ use crate::command::{Context, Flags, Group, Rng, Route, Spec, resolve, run, runs
 use crate::keyspace::{ChangeSink, Keyspace};
 use crate::limits::DATABASES;
 use crate::rdb::{Dialect, Entry, read_value};
-use crate::replicaof::{absolute, append};
+use crate::replicaof::{append, with_absolute_expiry};
 use crate::resp::{Args, OwnedArgs, Reply, parse_int};
 
-use super::loader::{Loader, damaged};
-use super::outcome::show_key;
+use super::loader::{Loader, corrupt_value};
+use super::outcome::format_key;
 
-/// Commands that may have a time to live, for which [`absolute`] knows the form with a deadline.
+/// Commands that may have a time to live, for which [`with_absolute_expiry`] knows the form with a deadline.
 const MAY_BE_RELATIVE: [&str; 9] = [
     "set", "expire", "pexpire", "setex", "psetex", "getex", "msetex", "increx", "restore",
 ];
@@ -36,7 +36,7 @@ impl Replay {
     /// The catalog's.
     pub fn new() -> Result<Replay, String> {
         let mut catalog = Catalog::default();
-        catalog.make(Change::of_settings(&[]).with_version(version::spoken()))?;
+        catalog.apply_change(Change::of_settings(&[]).with_version(version::supported()))?;
         Ok(Replay {
             keyspace: Keyspace::new(rand::random()),
             catalog: Arc::new(catalog),
@@ -48,7 +48,7 @@ impl Replay {
     }
 
     /// Each file of an AOF begins in database 0.
-    pub fn begin_file(&mut self) {
+    pub fn start_file(&mut self) {
         self.db = 0;
     }
 
@@ -56,9 +56,9 @@ impl Replay {
     ///
     /// # Errors
     /// Its value is damaged.
-    pub fn entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
+    pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
         let value = read_value(entry.content, dialect, self.catalog.encodings());
-        let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
+        let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
         if entry.continues {
             return append(entry.key, &value, &mut |words| {
                 self.run_words(entry.db, words)
@@ -71,7 +71,7 @@ impl Replay {
     }
 
     /// Takes a function library of the snapshot.
-    pub fn library(&mut self, code: &[u8], loader: &mut Loader) {
+    pub fn load_library(&mut self, code: &[u8], loader: &mut Loader) {
         if let Err(why) = self.run_words(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
             let reason = format!("function library that does not load: {why}");
             loader.omissions().add(&reason, String::new);
@@ -92,12 +92,12 @@ impl Replay {
         let is_global = ["flushall", "swapdb", "function", "script"]
             .into_iter()
             .any(is);
-        let Err(why) = self.run(if is_global { 0 } else { self.db }, args) else {
+        let Err(reason) = self.run(if is_global { 0 } else { self.db }, args) else {
             return;
         };
         if is_global || is("move") || is("copy") || loader.filter.wants_database(self.db) {
             let key = args.at(1).unwrap_or_default();
-            loader.omissions().add(&why, || show_key(self.db, key));
+            loader.omissions().add(&reason, || format_key(self.db, key));
         }
     }
 
@@ -110,7 +110,7 @@ impl Replay {
         let has_options = spec.name != "set" || args.len() > 3;
         if has_options && MAY_BE_RELATIVE.contains(&spec.name) {
             let words: Vec<&[u8]> = args.iter_from(0).collect();
-            if let Some(words) = absolute(&words, self.now_ms) {
+            if let Some(words) = with_absolute_expiry(&words, self.now_ms) {
                 return self.run_words(db, &words);
             }
         }
@@ -130,19 +130,19 @@ impl Replay {
         outcome
     }
 
-    fn with_context(&mut self, db: u64, now_ms: u64, act: impl FnOnce(&mut Context<'_>)) {
+    fn with_context(&mut self, db: u64, now_ms: u64, action: impl FnOnce(&mut Context<'_>)) {
         self.version += 1;
-        let mut revised = None;
-        act(&mut Context {
+        let mut changed_catalog = None;
+        action(&mut Context {
             keyspace: &mut self.keyspace,
             others: &mut [],
             catalog: &self.catalog,
-            revised: &mut revised,
+            changed_catalog: &mut changed_catalog,
             user: None,
             sink: &mut self.sink,
             db: db as usize,
             now_ms,
-            keys_ms: 0,
+            expiry_cutoff_ms: 0,
             version: self.version,
             rng: &mut Rng::new(self.version),
             shard: 0,
@@ -150,13 +150,13 @@ impl Replay {
             resp3: false,
             is_memory_full: false,
             is_legacy: false,
-            publishes: false,
+            is_origin: false,
             in_script: false,
             reply_bytes_max: None,
-            census: None,
+            subscriber_counts: None,
         });
-        if let Some(revised) = revised {
-            self.catalog = revised;
+        if let Some(changed_catalog) = changed_catalog {
+            self.catalog = changed_catalog;
         }
     }
 
@@ -166,11 +166,11 @@ impl Replay {
     /// The loader's.
     pub fn finish(self, loader: &mut Loader) -> Result<(), String> {
         for (_, library) in self.catalog.libraries() {
-            loader.library(library.code)?;
+            loader.load_library(library.code)?;
         }
         for (db, database) in (0..).zip(self.keyspace.databases()) {
             for entry in database.table().iter() {
-                loader.value(db, entry.key(), entry.expires_at_ms(), entry.value())?;
+                loader.load_value(db, entry.key(), entry.expires_at_ms(), entry.value())?;
             }
         }
         Ok(())

@@ -18,7 +18,7 @@ use super::arguments::Arguments;
 use super::filter::Filter;
 use super::import::{AuxFields, Source, TIMEOUT, into_directory};
 use super::loader::Loader;
-use super::options::{option, with_server, word};
+use super::options::{option, positional, with_server};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
 use super::pipeline::Pipeline;
@@ -38,7 +38,7 @@ With --slots, only the keys of those slots are restored, each from the newest ba
 };
 
 /// Endings that make a path in a bucket a file.
-const FILE_ENDINGS: [&str; 3] = [".rdb", ".gz", ".zst"];
+const FILE_EXTENSIONS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
 fn define(command: Command) -> Command {
     let backup = "A file (also .gz or .zst), one for each group, - for standard input, or a folder or\n\
@@ -46,7 +46,7 @@ fn define(command: Command) -> Command {
     let usage = "quorate restore [OPTIONS] <BACKUP>... --dir <DIRECTORY>\n       \
                  quorate restore [OPTIONS] <BACKUP>... --to <SERVER>";
     with_server(command.override_usage(usage).args([
-        word("BACKUP", backup).num_args(1..),
+        positional("BACKUP", backup).num_args(1..),
         option("--dir", "DIRECTORY", "The new data directory"),
         option("--to", "SERVER", "A node of the empty cluster"),
         option(
@@ -61,7 +61,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let wanted = wanted_slots(arguments)?;
     let open = || {
         let mut parts = Vec::new();
-        for word in &arguments.words {
+        for word in &arguments.positional {
             parts.extend(locate(word, wanted)?);
         }
         let source = Source::of_files(arguments, &parts)?;
@@ -77,9 +77,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (None, Some(directory)) => {
-            let noted = wanted.filter(|_| !arguments.has(ALLOW_PARTIAL));
+            let recorded = wanted.filter(|_| !arguments.has(ALLOW_PARTIAL));
             into_directory(arguments, &open, directory, &|target, aux, omissions| {
-                noted.map_or(Ok(()), |slots| note_slots(directory, slots))?;
+                recorded.map_or(Ok(()), |slots| record_slots(directory, slots))?;
                 apply_metadata(target, aux, omissions)
             })
         }
@@ -87,19 +87,19 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let target = arguments.endpoint(to)?;
             let (mut source, filter) = open()?;
             let mut pipeline = Pipeline::connect(&target, TIMEOUT)?;
-            check_empty(&mut pipeline).map_err(|why| format!("{target}: {why}"))?;
+            check_empty(&mut pipeline).map_err(|reason| format!("{target}: {reason}"))?;
             let loaded = source.load(arguments, Loader::new(pipeline, filter)?, None);
             let mut omissions =
-                loaded.map_err(|why| format!("{why}, after FLUSHALL in every group"))?;
+                loaded.map_err(|reason| format!("{reason}, after FLUSHALL in every group"))?;
             apply_metadata(&target, source.aux(), &mut omissions)?;
-            omissions.conclude(arguments)
+            omissions.finish(arguments)
         }
         _ => Err("exactly one of --dir and --to is required; see --help".into()),
     }
 }
 
 /// Lets `--cluster-recover --as-group` check that the directory has the slots of its group.
-fn note_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
+fn record_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
     let text = slots.to_string();
     replace_file(Path::new(directory), RESTORED_SLOTS_FILE, text.as_bytes())
         .map_err(|error| format!("{directory}: {error}"))
@@ -116,7 +116,7 @@ fn wanted_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
         return Err("--slots needs --dir: --to restores a whole cluster".into());
     }
     let slots = parse_slots(text.as_bytes());
-    let expected = |why| format!("--slots: {why}: expected FIRST-LAST, from 0 to 16383");
+    let expected = |reason| format!("--slots: {reason}: expected FIRST-LAST, from 0 to 16383");
     slots.map(Some).map_err(expected)
 }
 
@@ -166,16 +166,18 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
 fn locate(word: &str, wanted: Option<SlotRange>) -> Result<Vec<(PathBuf, SlotRange)>, String> {
     let is_file = match Path::new(word).metadata() {
         Ok(found) => !found.is_dir(),
-        Err(_) => FILE_ENDINGS.iter().any(|ending| word.ends_with(ending)),
+        Err(_) => FILE_EXTENSIONS
+            .iter()
+            .any(|extension| word.ends_with(extension)),
     };
     if is_file || word == "-" {
         return Ok(vec![(word.into(), wanted.unwrap_or_default())]);
     }
-    let location = Location::at(word)?;
+    let location = Location::parse(word)?;
     let newest = location.newest(wanted, clock::now_ms() / 1000)?;
     if newest.parts.is_empty() {
-        let of = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
-        return Err(format!("{word}: no backup{of} found"));
+        let qualifier = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
+        return Err(format!("{word}: no backup{qualifier} found"));
     }
     for path in &newest.future {
         let path = path.display();
@@ -212,22 +214,22 @@ fn apply_metadata(
             // Setting this default would replace the limit that is fitted to the members' memory.
             Some(("script-max-memory", default)) if default.as_bytes() == value => None,
             Some((_, default)) if has_setting(node, name, value, &default)? => None,
-            Some(_) => refusal(node, &[b"CONFIG", b"SET", name, value])?,
+            Some(_) => error_reply(node, &[b"CONFIG", b"SET", name, value])?,
         };
         if let Some(why) = refused {
             omissions.add("setting", || format!("{}: {why}", name.escape_ascii()));
         }
     }
     // The connection's own user comes last: the restored one may not be allowed to go on.
-    let own = target.user.as_deref().unwrap_or("default");
-    users.sort_by_key(|(name, _)| name == own.as_bytes());
+    let current_user = target.user.as_deref().unwrap_or("default");
+    users.sort_by_key(|(name, _)| name == current_user.as_bytes());
     for (name, rules) in &users {
         let reset = [&b"ACL"[..], b"SETUSER", name, b"reset"];
         let rules = rules.split(|byte| *byte == b' ');
         let command: Vec<&[u8]> = reset.into_iter().chain(rules).collect();
-        if let Some(why) = refusal(node, &command)? {
+        if let Some(why) = error_reply(node, &command)? {
             // Otherwise the default user would stay as a new node has it: open to everybody.
-            if let Some(why) = refusal(node, &reset)? {
+            if let Some(why) = error_reply(node, &reset)? {
                 let name = name.escape_ascii();
                 return Err(format!(
                     "the keys are restored, but user {name} is not: {why}"
@@ -259,6 +261,6 @@ fn has_setting(
 }
 
 /// Runs a command, and returns its error reply if it has one.
-fn refusal(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
+fn error_reply(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
     Ok(node.call(command)?.ok().err())
 }

@@ -7,7 +7,7 @@ use crate::rdb::{
     Dialect, Entry, FileReader, Item, REDIS_VERSION_MAX, VALKEY_VERSION_MAX, put_string,
 };
 
-use super::dump::{Dump, Found};
+use super::dump::{Dump, Fetched};
 use super::loader::Loader;
 use super::output::errln;
 use super::progress::Progress;
@@ -37,44 +37,44 @@ pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
         .unwrap_or_default()
         .values()
     {
-        loader.library(code)?;
+        loader.load_library(code)?;
     }
     let pattern = loader.filter.pattern().map(str::to_string);
-    let (mut progress, mut bytes) = (Progress::begin("copying", 0), 0);
+    let (mut progress, mut bytes) = (Progress::start("copying", 0), 0);
     let wants = |db| loader.filter.wants_database(db);
     for db in source.databases(&wants, &mut loader.pipeline.omissions)? {
         let mut scan = Scan::new(db, pattern.as_deref(), u64::MAX);
         while let Some(keys) = source.next_keys(&mut scan)? {
             for (key, found) in keys.iter().zip(source.fetch(db, &keys)?) {
                 match found {
-                    Found::Absent => {}
-                    Found::Unreadable(why) => loader.omissions().add_key(&why, db, key),
-                    Found::Key(dump) => {
+                    Fetched::Absent => {}
+                    Fetched::Unreadable(reason) => loader.omissions().add_key(&reason, db, key),
+                    Fetched::Key(dump) => {
                         bytes += dump.content.len() as u64;
                         load(db, key, &dump, loader)?;
                     }
                 }
             }
-            progress.tell_now_and_then(loader.keys, bytes);
+            progress.update_batch(loader.keys, bytes);
         }
     }
-    progress.end(loader.keys, bytes);
+    progress.finish(loader.keys, bytes);
     source.check_coverage(loader.omissions())
 }
 
 fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), String> {
     let (content, dialect, expires_at_ms) = (&dump.content[..], dump.dialect, dump.expires_at_ms);
-    let whole = Entry {
+    let entry = Entry {
         db,
         key,
         expires_at_ms,
         content,
         continues: false,
-        is_cut: false,
+        has_more: false,
     };
     let is_special = |(kind, _): &(&u8, &[u8])| **kind == MODULE || content.len() > RDB_PART_BYTES;
     let Some((kind, value)) = content.split_first().filter(is_special) else {
-        return loader.entry(&whole, dialect);
+        return loader.load_entry(&entry, dialect);
     };
     // As a file of one key: its reader splits a large collection, and names a module.
     let mut head = match dialect {
@@ -89,7 +89,7 @@ fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), Str
     loop {
         let reason = match reader.next_item() {
             Ok(Item::Entry(part)) => {
-                loader.entry(
+                loader.load_entry(
                     &Entry {
                         db,
                         key,
@@ -100,7 +100,7 @@ fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), Str
                 )?;
                 continue;
             }
-            Ok(Item::LeftOut(left_out)) => left_out.what.to_string(),
+            Ok(Item::Skipped(skipped)) => skipped.description.to_string(),
             Ok(_) => return Ok(()),
             Err(damage) => format!("unreadable DUMP payload: {damage}"),
         };

@@ -10,8 +10,8 @@ use crate::resp::encode_command;
 use crate::resp_client::{Endpoint, Info, Reply};
 use crate::slot::{SLOTS, slot_of};
 
-use super::dump::{Dump, Found};
-use super::groups::own_slots;
+use super::dump::{Dump, Fetched};
+use super::groups::local_slots;
 use super::link::{Link, SlotOwner};
 use super::outcome::Omissions;
 
@@ -42,7 +42,7 @@ struct Master {
     link: Link,
     db: u64,
     /// `PEXPIRETIME` came with Redis 7.0.
-    has_deadlines: bool,
+    has_pexpiretime: bool,
 }
 
 enum Selected {
@@ -85,8 +85,9 @@ impl Servers {
         servers.owners.fill(None);
         for (start, end, host, port) in &servers.ranges {
             let mut known = servers.masters.iter();
-            let index = known
-                .position(|one| (&one.link.endpoint.host, one.link.endpoint.port) == (host, *port));
+            let index = known.position(|master| {
+                (&master.link.endpoint.host, master.link.endpoint.port) == (host, *port)
+            });
             let index = index.unwrap_or(servers.masters.len());
             if index == servers.masters.len() {
                 let (host, port) = (host.clone(), *port);
@@ -135,10 +136,10 @@ impl Servers {
         }
         for (index, master) in self.masters.iter_mut().enumerate() {
             // A quorate node knows of its own group's split before the other groups do.
-            let own = own_slots(&Info::of(&master.link.call(&["INFO", "cluster"])?));
+            let local = local_slots(&Info::of(&master.link.call(&["INFO", "cluster"])?));
             let mut owners = (0..).zip(&self.owners);
-            if own.is_some_and(|own| {
-                owners.any(|(slot, owner)| own.contains(slot) != (*owner == Some(index)))
+            if local.is_some_and(|local| {
+                owners.any(|(slot, owner)| local.contains(slot) != (*owner == Some(index)))
             }) {
                 problems.insert("slots have changed their master".into());
             }
@@ -205,9 +206,10 @@ impl Servers {
                 }
             }
             if !refused.is_empty() {
-                let (endpoint, doubt) = (&master.link.endpoint, info.map_or(", if any", |_| ""));
+                let (endpoint, qualifier) =
+                    (&master.link.endpoint, info.map_or(", if any", |_| ""));
                 omissions.add_once(&format!(
-                    "the keys of databases {refused:?} of {endpoint}{doubt}: SELECT is refused"
+                    "the keys of databases {refused:?} of {endpoint}{qualifier}: SELECT is refused"
                 ));
             }
         }
@@ -223,11 +225,11 @@ impl Servers {
         for master in &mut self.masters {
             let listed = master.link.call(&["FUNCTION", "LIST", "WITHCODE"])?;
             // Functions came with Redis 7.0. In a later one that does not know the command, it is renamed.
-            if let Reply::Error(why) = &listed
-                && (master.has_deadlines || !why.starts_with("ERR unknown command"))
+            if let Reply::Error(reason) = &listed
+                && (master.has_pexpiretime || !reason.starts_with("ERR unknown command"))
             {
                 omissions.add_once(&format!(
-                    "the functions of {}, if any: {why}",
+                    "the functions of {}, if any: {reason}",
                     master.link.endpoint
                 ));
                 return Ok(None);
@@ -292,9 +294,9 @@ impl Servers {
     pub fn exist(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<bool>, String> {
         let mut found = vec![false; keys.len()];
         self.by_master(db, keys, |master, indexes| {
-            let answers = master.call_each(&["EXISTS"], indexes.iter().map(|at| &keys[*at]))?;
-            for (at, answer) in indexes.iter().zip(answers) {
-                found[*at] = answer.as_int() == Some(1);
+            let replies = master.call_each(&["EXISTS"], indexes.iter().map(|at| &keys[*at]))?;
+            for (at, reply) in indexes.iter().zip(replies) {
+                found[*at] = reply.as_int() == Some(1);
             }
             Ok(())
         })?;
@@ -305,32 +307,32 @@ impl Servers {
     ///
     /// # Errors
     /// A connection's.
-    pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<Found>, String> {
-        let mut found: Vec<Found> = keys.iter().map(|_| Found::Absent).collect();
+    pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<Fetched>, String> {
+        let mut found: Vec<Fetched> = keys.iter().map(|_| Fetched::Absent).collect();
         let mut bytes = 0;
         self.by_master(db, keys, |master, indexes| {
-            let expiry = if master.has_deadlines {
+            let expiry = if master.has_pexpiretime {
                 "PEXPIRETIME"
             } else {
                 "PTTL"
             };
-            let answers =
+            let replies =
                 master.call_each(&["DUMP", expiry], indexes.iter().map(|at| &keys[*at]))?;
-            let (mut answers, now_ms) = (answers.into_iter(), clock::now_ms());
-            let ttl_base_ms = (!master.has_deadlines).then_some(now_ms);
+            let (mut replies, now_ms) = (replies.into_iter(), clock::now_ms());
+            let ttl_base_ms = (!master.has_pexpiretime).then_some(now_ms);
             for &at in indexes {
-                let (Some(payload), Some(expiry)) = (answers.next(), answers.next()) else {
+                let (Some(payload), Some(expiry)) = (replies.next(), replies.next()) else {
                     break;
                 };
                 bytes += payload.bytes().len();
                 found[at] = Dump::read(payload, &expiry, ttl_base_ms);
-                if let Found::Key(dump) = &mut found[at]
+                if let Fetched::Key(dump) = &mut found[at]
                     && dump.lacks_stream_counters()
                 {
                     let stream = master.link.call(&[b"XINFO", &b"STREAM"[..], &keys[at]])?;
                     let groups = master.link.call(&[b"XINFO", &b"GROUPS"[..], &keys[at]])?;
-                    if let Err(why) = dump.add_stream_counters(stream, groups) {
-                        found[at] = Found::Unreadable(why);
+                    if let Err(reason) = dump.add_stream_counters(stream, groups) {
+                        found[at] = Fetched::Unreadable(reason);
                     }
                 }
             }
@@ -342,22 +344,22 @@ impl Servers {
         Ok(found)
     }
 
-    /// Calls `each` with every master that has the database and some of the keys, and with their indexes.
+    /// Calls `visit` with every master that has the database and some of the keys, and with their indexes.
     fn by_master(
         &mut self,
         db: u64,
         keys: &[Vec<u8>],
-        mut each: impl FnMut(&mut Master, &[usize]) -> Result<(), String>,
+        mut visit: impl FnMut(&mut Master, &[usize]) -> Result<(), String>,
     ) -> Result<(), String> {
-        let mut shares = vec![Vec::new(); self.masters.len()];
+        let mut per_master = vec![Vec::new(); self.masters.len()];
         for (at, key) in keys.iter().enumerate() {
             if let Some(owner) = self.owners[usize::from(slot_of(key))] {
-                shares[owner].push(at);
+                per_master[owner].push(at);
             }
         }
-        for (master, share) in self.masters.iter_mut().zip(shares) {
-            if !share.is_empty() && master.select(db)? {
-                each(master, &share)?;
+        for (master, indexes) in self.masters.iter_mut().zip(per_master) {
+            if !indexes.is_empty() && master.select(db)? {
+                visit(master, &indexes)?;
             }
         }
         Ok(())
@@ -382,7 +384,7 @@ impl Master {
         let mut master = Master {
             link: Link::connect(endpoint, TIMEOUT)?,
             db: 0,
-            has_deadlines: false,
+            has_pexpiretime: false,
         };
         let probe = master.link.call(&["PEXPIRETIME", "probe"])?.text();
         if probe.starts_with("NOAUTH") {
@@ -392,7 +394,7 @@ impl Master {
             ));
         }
         // Only an error about the command counts: the key may be forbidden, or on another node.
-        master.has_deadlines = !probe.to_ascii_lowercase().contains("pexpiretime");
+        master.has_pexpiretime = !probe.to_ascii_lowercase().contains("pexpiretime");
         Ok(master)
     }
 
@@ -409,8 +411,8 @@ impl Master {
             }
         }
         let sent = self.link.remote.send(&requests);
-        let answers = sent.and_then(|()| (0..count).map(|_| self.link.remote.reply()).collect());
-        answers.map_err(|error| format!("{}: {error}", self.link.endpoint))
+        let replies = sent.and_then(|()| (0..count).map(|_| self.link.remote.reply()).collect());
+        replies.map_err(|error| format!("{}: {error}", self.link.endpoint))
     }
 
     fn select(&mut self, db: u64) -> Result<bool, String> {
@@ -419,12 +421,12 @@ impl Master {
 
     fn try_select(&mut self, db: u64) -> Result<Selected, String> {
         if db != self.db
-            && let Err(why) = self.link.call(&["SELECT", &db.to_string()])?.ok()
+            && let Err(reason) = self.link.call(&["SELECT", &db.to_string()])?.ok()
         {
-            if !why.starts_with("ERR") && !why.starts_with("NOPERM") {
-                return Err(format!("{}: {why}", self.link.endpoint));
+            if !reason.starts_with("ERR") && !reason.starts_with("NOPERM") {
+                return Err(format!("{}: {reason}", self.link.endpoint));
             }
-            if why.contains("out of range") || why.contains("cluster mode") {
+            if reason.contains("out of range") || reason.contains("cluster mode") {
                 return Ok(Selected::NoSuchDatabase);
             }
             if db != 0 {

@@ -64,23 +64,23 @@ impl Product {
 /// Records a group that cannot be read, if the user accepts that.
 ///
 /// # Errors
-/// `why`, if not, or if it is the only group.
-pub fn leave_out(
+/// `reason`, if not, or if it is the only group.
+pub fn omit_group(
     slots: SlotRange,
-    why: String,
+    reason: String,
     arguments: &Arguments,
     omissions: &mut Omissions,
 ) -> Result<(), String> {
     if slots == SlotRange::ALL {
-        return Err(why);
+        return Err(reason);
     }
     if !arguments.has(ALLOW_PARTIAL) {
         return Err(format!(
-            "the group of slots {slots}: {why}; {ALLOW_PARTIAL} saves the other groups"
+            "the group of slots {slots}: {reason}; {ALLOW_PARTIAL} saves the other groups"
         ));
     }
     // A reason for each, so that all are named.
-    omissions.add(&format!("the group of slots {slots}"), || why);
+    omissions.add(&format!("the group of slots {slots}"), || reason);
     Ok(())
 }
 
@@ -100,7 +100,7 @@ impl Source {
     /// Records the keys that their snapshots will not have.
     ///
     /// # Errors
-    /// A connection's, or the groups cannot be listed. See [`leave_out`] for a group that is down.
+    /// A connection's, or the groups cannot be listed. See [`omit_group`] for a group that is down.
     pub fn connect_all(
         seed: &Endpoint,
         arguments: &Arguments,
@@ -109,17 +109,21 @@ impl Source {
         let mut link = Link::connect(seed.clone(), TIMEOUT)?;
         let slots = parse_slots(link.call(&["REPLCONF", SLOTS_QUERY, "?"])?.bytes());
         if slots.unwrap_or_default() == SlotRange::ALL {
-            return Ok(vec![Source::new(link, Group::whole(seed), omissions)?]);
+            return Ok(vec![Source::new(
+                link,
+                Group::with_all_slots(seed),
+                omissions,
+            )?]);
         }
         let (groups, missing) = Group::list_known(&mut link)?;
         for slots in missing {
-            leave_out(slots, unknown_owner(seed, slots), arguments, omissions)?;
+            omit_group(slots, unknown_owner(seed, slots), arguments, omissions)?;
         }
         let mut sources = Vec::new();
         for group in groups {
             match Source::of_group(&group, omissions) {
                 Ok(source) => sources.push(source),
-                Err(why) => leave_out(group.slots, why, arguments, omissions)?,
+                Err(reason) => omit_group(group.slots, reason, arguments, omissions)?,
             }
         }
         Ok(sources)
@@ -128,8 +132,8 @@ impl Source {
     fn of_group(group: &Group, omissions: &mut Omissions) -> Result<Source, String> {
         let link = Link::connect(group.endpoint.clone(), GROUP_TIMEOUT)?;
         let source = Source::new(link, group.clone(), omissions)?;
-        let patient = source.link.remote.set_timeout(Some(TIMEOUT));
-        patient.map_err(|error| format!("{}: {error}", group.endpoint))?;
+        let result = source.link.remote.set_timeout(Some(TIMEOUT));
+        result.map_err(|error| format!("{}: {error}", group.endpoint))?;
         Ok(source)
     }
 
@@ -147,14 +151,14 @@ impl Source {
         {
             Reply::Error(_) => String::new(),
             // An older release accepts every option.
-            answer if answer.bytes() == b"OK" => {
+            reply if reply.bytes() == b"OK" => {
                 source.product = Product::OlderQuorate;
-                let answer = source.link.call(&["CONFIG", "GET", "eventual-databases"])?;
-                answer.items().get(1).map_or(String::new(), Reply::text)
+                let reply = source.link.call(&["CONFIG", "GET", "eventual-databases"])?;
+                reply.items().get(1).map_or(String::new(), Reply::text)
             }
-            answer => {
+            reply => {
                 source.product = Product::Quorate;
-                answer.text()
+                reply.text()
             }
         };
         if source.product != Product::Other {
@@ -176,12 +180,12 @@ impl Source {
 
     /// A node answers a read once it has applied every acknowledged write, so the snapshot then has them all.
     fn check_current(&mut self, omissions: &mut Omissions) -> Result<(), String> {
-        if let Reply::Error(why) = self.link.call(&["DBSIZE"])?
-            && !why.starts_with("NOPERM")
+        if let Reply::Error(reason) = self.link.call(&["DBSIZE"])?
+            && !reason.starts_with("NOPERM")
         {
             self.may_lag = true;
             omissions.add("recent writes, if this node lags behind", || {
-                self.group.explain(why)
+                self.group.add_context(reason)
             });
         }
         Ok(())
@@ -248,19 +252,23 @@ impl Source {
             // Redis refuses the option.
             self.link.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
         }
-        let named = |why: &dyn std::fmt::Display| format!("{}: {why}", self.link.endpoint);
-        synchronize(&mut self.link.remote).map_err(|why| named(&why))?;
+        let with_endpoint =
+            |reason: &dyn std::fmt::Display| format!("{}: {reason}", self.link.endpoint);
+        synchronize(&mut self.link.remote).map_err(|reason| with_endpoint(&reason))?;
         let head_bytes = match self.product {
             Product::Quorate => SLOTS_HEAD_BYTES,
             _ => HEADER_BYTES,
         };
         while self.link.remote.pending().len() < head_bytes {
-            self.link.remote.fill().map_err(|error| named(&error))?;
+            self.link
+                .remote
+                .fill()
+                .map_err(|error| with_endpoint(&error))?;
         }
         let head = FileReader::new(&self.link.remote.pending()[..head_bytes]);
-        let mut head = head.map_err(|damage| named(&damage))?;
+        let mut head = head.map_err(|damage| with_endpoint(&damage))?;
         let slots = match head.next_item() {
-            Ok(Item::About(name, slots)) if name == SLOTS_FIELD.as_bytes() => parse_slots(slots)?,
+            Ok(Item::Aux(name, slots)) if name == SLOTS_FIELD.as_bytes() => parse_slots(slots)?,
             _ => SlotRange::ALL,
         };
         self.group.check_slots(slots)?;

@@ -12,13 +12,13 @@ use crate::resp::parse_int;
 use crate::value::EncodingLimits;
 
 use super::arguments::Arguments;
-use super::groups::note_missing_slots;
+use super::groups::record_missing_slots;
 use super::input::open_all;
-use super::loader::{damaged, is_loss, show_left_out};
-use super::options::{without_server, word};
+use super::loader::{corrupt_value, format_skipped, is_loss};
+use super::options::{positional, without_server};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
-use super::pieces::{Piece, each_piece};
+use super::records::{InputRecord, each_record};
 use super::replay::{is_ignored, resolve_logged};
 use super::{Run, Tool};
 
@@ -33,61 +33,63 @@ types, commands and databases that quorate does not have. It runs no command and
 };
 
 fn define(command: Command) -> Command {
-    without_server(command.arg(word("FILE", "The file; - for standard input")))
+    without_server(command.arg(positional("FILE", "The file; - for standard input")))
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut omissions = Omissions::default();
-    for input in open_all(Path::new(&arguments.words[0]))? {
+    for input in open_all(Path::new(&arguments.positional[0]))? {
         let mut db = 0;
-        let length = each_piece(&input, &mut |piece, at| {
-            let what = check(piece, &mut db, &mut omissions);
-            if let Some(what) = what.map_err(|why| format!("{input}: at byte {at}: {why}"))? {
-                *counts.entry(what).or_default() += 1;
+        let length = each_record(&input, &mut |record, at| {
+            let category = check(record, &mut db, &mut omissions);
+            if let Some(category) =
+                category.map_err(|reason| format!("{input}: at byte {at}: {reason}"))?
+            {
+                *counts.entry(category).or_default() += 1;
             }
             Ok(())
         })?;
         outln!("{input}: {length} bytes, whole");
     }
-    for (what, count) in counts {
-        outln!("  {count} x {what}");
+    for (category, count) in counts {
+        outln!("  {count} x {category}");
     }
-    omissions.conclude(arguments)
+    omissions.finish(arguments)
 }
 
 /// What a piece counts as. `db` is the database that an AOF has selected.
 fn check(
-    piece: Piece<'_>,
+    record: InputRecord<'_>,
     db: &mut u64,
     omissions: &mut Omissions,
 ) -> Result<Option<&'static str>, String> {
-    match piece {
-        Piece::Item(Item::Entry(entry), dialect) => {
+    match record {
+        InputRecord::Item(Item::Entry(entry), dialect) => {
             let value = read_value(entry.content, dialect, &EncodingLimits::default());
-            let value = value.ok_or_else(|| damaged(entry.db, entry.key))?;
+            let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
             if entry.db >= DATABASES as u64 && !entry.continues {
                 let reason = format!("key of database {}; there are {DATABASES}", entry.db);
                 omissions.add_key(&reason, entry.db, entry.key);
             }
             Ok((!entry.continues).then(|| value.type_name()))
         }
-        Piece::Item(Item::LeftOut(left_out), _) if is_loss(&left_out) => {
-            omissions.add(left_out.what, || show_left_out(&left_out));
+        InputRecord::Item(Item::Skipped(skipped), _) if is_loss(&skipped) => {
+            omissions.add(skipped.description, || format_skipped(&skipped));
             Ok(None)
         }
-        Piece::Item(Item::About(name, slots), _) if name == SLOTS_FIELD.as_bytes() => {
+        InputRecord::Item(Item::Aux(name, slots), _) if name == SLOTS_FIELD.as_bytes() => {
             let slots = slots.escape_ascii();
             outln!("one group of a partitioned cluster: slots {slots} only");
             Ok(None)
         }
-        Piece::Item(Item::About(name, value), _) => {
-            note_missing_slots(name, value, omissions);
+        InputRecord::Item(Item::Aux(name, value), _) => {
+            record_missing_slots(name, value, omissions);
             Ok(None)
         }
-        Piece::Item(Item::Library(_), _) => Ok(Some("function library")),
-        Piece::Item(..) | Piece::NoChecksum | Piece::NoFormat => Ok(None),
-        Piece::Command(args) => {
+        InputRecord::Item(Item::Library(_), _) => Ok(Some("function library")),
+        InputRecord::Item(..) | InputRecord::NoChecksum | InputRecord::NoFormat => Ok(None),
+        InputRecord::Command(args) => {
             if args.is(0, "select") {
                 *db = args
                     .at(1)
@@ -100,6 +102,6 @@ fn check(
             }
             Ok(Some("command"))
         }
-        Piece::Truncated(how) => Err(format!("truncated: {how}")),
+        InputRecord::Truncated(how) => Err(format!("truncated: {how}")),
     }
 }

@@ -1,20 +1,20 @@
 //! `CLIENT TRACKING`, `CLIENT CACHING` and `CLIENT TRACKINGINFO`.
 
 use crate::acl::User;
-use crate::client::{Client, Clients, Flow, Request, answer};
+use crate::client::{Client, Clients, Flow, Request, reply_now};
 use crate::command::Spec;
 use crate::resp::{Args, Error, Reply, parse_int};
-use crate::session::{self, Redirect, Sought, TrackingMode};
+use crate::session::{self, Redirect, RedirectLookup, TrackingMode};
 
 use super::exchange::Tracking;
 
 /// What `CLIENT TRACKING` asks for.
 #[derive(Default)]
 struct Options<'a> {
-    follows: bool,
+    is_bcast: bool,
     opts_in: bool,
     opts_out: bool,
-    spares_own: bool,
+    no_loop: bool,
     redirect: Option<i64>,
     prefixes: Vec<&'a [u8]>,
 }
@@ -39,10 +39,10 @@ impl<'a> Options<'a> {
                     options.prefixes.push(prefix);
                     at += 1;
                 }
-                _ if args.is(at, "bcast") => options.follows = true,
+                _ if args.is(at, "bcast") => options.is_bcast = true,
                 _ if args.is(at, "optin") => options.opts_in = true,
                 _ if args.is(at, "optout") => options.opts_out = true,
-                _ if args.is(at, "noloop") => options.spares_own = true,
+                _ if args.is(at, "noloop") => options.no_loop = true,
                 _ => return Err(Error::SYNTAX),
             }
             at += 1;
@@ -52,26 +52,26 @@ impl<'a> Options<'a> {
 
     /// The mode that they ask for of a connection that is in the mode `before`.
     fn mode(&self, before: TrackingMode) -> Result<TrackingMode, Error> {
-        let followed = before == TrackingMode::Prefixes;
-        let turns = (self.opts_in && before == TrackingMode::NotRefused)
-            || (self.opts_out && before == TrackingMode::Chosen);
-        let text = if !self.follows && !self.prefixes.is_empty() {
+        let was_bcast = before == TrackingMode::Broadcast;
+        let flips_opt = (self.opts_in && before == TrackingMode::OptOut)
+            || (self.opts_out && before == TrackingMode::OptIn);
+        let text = if !self.is_bcast && !self.prefixes.is_empty() {
             "ERR PREFIX option requires BCAST mode to be enabled"
-        } else if before != TrackingMode::Off && followed != self.follows {
+        } else if before != TrackingMode::Off && was_bcast != self.is_bcast {
             "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
              re-enabling it with a different mode."
-        } else if self.follows && (self.opts_in || self.opts_out) {
+        } else if self.is_bcast && (self.opts_in || self.opts_out) {
             "ERR OPTIN and OPTOUT are not compatible with BCAST"
         } else if self.opts_in && self.opts_out {
             "ERR You can't specify both OPTIN mode and OPTOUT mode"
-        } else if turns {
+        } else if flips_opt {
             "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
              re-enabling it with a different mode."
         } else {
-            return Ok(match (self.follows, self.opts_in, self.opts_out) {
-                (true, ..) => TrackingMode::Prefixes,
-                (_, true, _) => TrackingMode::Chosen,
-                (.., true) => TrackingMode::NotRefused,
+            return Ok(match (self.is_bcast, self.opts_in, self.opts_out) {
+                (true, ..) => TrackingMode::Broadcast,
+                (_, true, _) => TrackingMode::OptIn,
+                (.., true) => TrackingMode::OptOut,
                 _ => TrackingMode::Reads,
             });
         };
@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
 
 impl Tracking {
     /// `CLIENT TRACKING ON|OFF [option ..]`. Where another connection is named, the request waits until every
-    /// core has answered `seek`, which is called with its id.
+    /// core has answered `find_target`, which is called with its id.
     ///
     /// # Errors
     /// The user may not read all keys with the prefixes.
@@ -89,48 +89,48 @@ impl Tracking {
         &mut self,
         client: &mut Client,
         request: Request<'_>,
-        seek: impl FnOnce(u64),
+        find_target: impl FnOnce(u64),
     ) -> Result<Flow, Error> {
         let Request { id, args, .. } = request;
         let options = match Options::read(args) {
             Ok(options) => options,
-            Err(error) => return Ok(answer(client, Err(error))),
+            Err(error) => return Ok(reply_now(client, Err(error))),
         };
-        if options.follows && !may_follow(client, &options.prefixes) {
+        if options.is_bcast && !may_track_prefixes(client, &options.prefixes) {
             let text = "NOPERM No permissions to access a key";
             return Err(Error::fixed(text));
         }
-        let sought = &mut client.session.tracking.sought;
-        let redirect = match (options.redirect, *sought) {
+        let lookup = &mut client.session.tracking.redirect_lookup;
+        let redirect = match (options.redirect, *lookup) {
             (None, _) => None,
             (Some(session), None) => {
-                *sought = Some(Sought::Pending);
-                seek(session as u64);
+                *lookup = Some(RedirectLookup::Pending);
+                find_target(session as u64);
                 return Ok(Flow::Wait);
             }
-            (_, Some(Sought::Pending)) => return Ok(Flow::Wait),
-            (_, Some(Sought::NotThere)) => {
-                *sought = None;
+            (_, Some(RedirectLookup::Pending)) => return Ok(Flow::Wait),
+            (_, Some(RedirectLookup::NotFound)) => {
+                *lookup = None;
                 let text = "ERR The client ID you want redirect to does not exist";
-                return Ok(answer(client, Err(Error::fixed(text))));
+                return Ok(reply_now(client, Err(Error::fixed(text))));
             }
-            (_, Some(Sought::Found(redirect))) => {
-                *sought = None;
+            (_, Some(RedirectLookup::Found(redirect))) => {
+                *lookup = None;
                 Some(redirect)
             }
         };
         let done = if args.is(2, "on") {
-            self.begin_tracking(client, id, &options, redirect)
+            self.start_tracking(client, id, &options, redirect)
         } else if args.is(2, "off") {
             self.end_tracking(client, id);
             Ok(())
         } else {
             Err(Error::SYNTAX)
         };
-        Ok(answer(client, done.map(|()| Reply::Ok)))
+        Ok(reply_now(client, done.map(|()| Reply::Ok)))
     }
 
-    fn begin_tracking(
+    fn start_tracking(
         &mut self,
         client: &mut Client,
         id: u64,
@@ -143,14 +143,14 @@ impl Tracking {
         if let Some(refused) = self.prefixes.overlap(id, prefixes) {
             return Err(refused);
         }
-        if mode == TrackingMode::Prefixes && prefixes.is_empty() {
+        if mode == TrackingMode::Broadcast && prefixes.is_empty() {
             prefixes = &[b""];
         }
         let bytes = tracking.bytes + prefixes.iter().map(|one| bytes_of(one)).sum::<usize>();
-        *tracking = session::Tracking::new(mode, options.spares_own, redirect);
+        *tracking = session::Tracking::new(mode, options.no_loop, redirect);
         tracking.bytes = bytes;
-        self.prefixes.begin(id, prefixes);
-        client.is_followed = true;
+        self.prefixes.register(id, prefixes);
+        client.needs_cleanup = true;
         Ok(())
     }
 
@@ -158,12 +158,12 @@ impl Tracking {
     pub fn end_tracking(&mut self, client: &mut Client, id: u64) {
         if client.session.tracking.is_on() {
             client.session.tracking = session::Tracking::default();
-            self.end(id);
+            self.remove_client(id);
         }
     }
 
     /// The connection of this core with this `CLIENT ID`.
-    pub fn seek(&self, session: u64, clients: &mut impl Clients) -> Option<Redirect> {
+    pub fn find_client(&self, session: u64, clients: &mut impl Clients) -> Option<Redirect> {
         let mut found = None;
         clients.each(&mut |view| {
             if view.session.id == session {
@@ -203,9 +203,9 @@ fn may_read_from(user: &User, prefix: &[u8]) -> bool {
 }
 
 /// Whether a connection may get invalidations for every key with one of these prefixes; none stands for all keys.
-fn may_follow(client: &Client, prefixes: &[&[u8]]) -> bool {
+fn may_track_prefixes(client: &Client, prefixes: &[&[u8]]) -> bool {
     let login = &client.session.login;
-    match (login.user().filter(|_| !login.is_free()), prefixes) {
+    match (login.user().filter(|_| !login.is_unrestricted()), prefixes) {
         (None, _) => true,
         (Some(user), []) => may_read_from(user, b""),
         (Some(user), prefixes) => prefixes.iter().all(|prefix| may_read_from(user, prefix)),
@@ -221,16 +221,16 @@ fn bytes_of(prefix: &[u8]) -> usize {
 ///
 /// # Errors
 /// The tracking mode does not allow it.
-pub fn except_next(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(), Error> {
+pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(), Error> {
     let text = if !tracking.is_on() {
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT \
          mode enabled"
-    } else if args.is(2, "yes") && tracking.mode() != TrackingMode::Chosen {
+    } else if args.is(2, "yes") && tracking.mode() != TrackingMode::OptIn {
         "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
-    } else if args.is(2, "no") && tracking.mode() != TrackingMode::NotRefused {
+    } else if args.is(2, "no") && tracking.mode() != TrackingMode::OptOut {
         "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
     } else if args.is(2, "yes") || args.is(2, "no") {
-        tracking.except_next(true);
+        tracking.set_override(true);
         return Ok(());
     } else {
         return Err(Error::SYNTAX);
@@ -241,28 +241,25 @@ pub fn except_next(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(
 /// A request is through: what `CLIENT CACHING` has announced was for it. That holds for a transaction as a
 /// whole, and not for what the connection says of itself meanwhile.
 #[cold]
-pub fn end_exception(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
-    let is_own = spec.is_some_and(|spec| spec.name.starts_with("client|"));
-    if flow != Flow::Wait && !is_own && client.session.transaction.is_none() {
-        client.session.tracking.except_next(false);
+pub fn clear_caching_override(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
+    let is_client_command = spec.is_some_and(|spec| spec.name.starts_with("client|"));
+    if flow != Flow::Wait && !is_client_command && client.session.transaction.is_none() {
+        client.session.tracking.set_override(false);
     }
 }
 
 fn flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
     let mode = tracking.mode();
-    let is_excepted = tracking.excepts_next();
+    let has_override = tracking.has_override();
     let names = [
         (tracking.is_on(), "on"),
         (!tracking.is_on(), "off"),
-        (mode == TrackingMode::Prefixes, "bcast"),
-        (mode == TrackingMode::Chosen, "optin"),
-        (mode == TrackingMode::Chosen && is_excepted, "caching-yes"),
-        (mode == TrackingMode::NotRefused, "optout"),
-        (
-            mode == TrackingMode::NotRefused && is_excepted,
-            "caching-no",
-        ),
-        (tracking.spares_own, "noloop"),
+        (mode == TrackingMode::Broadcast, "bcast"),
+        (mode == TrackingMode::OptIn, "optin"),
+        (mode == TrackingMode::OptIn && has_override, "caching-yes"),
+        (mode == TrackingMode::OptOut, "optout"),
+        (mode == TrackingMode::OptOut && has_override, "caching-no"),
+        (tracking.no_loop, "noloop"),
         (tracking.is_broken, "broken_redirect"),
     ];
     let names = names.into_iter().filter(|(is, _)| *is);

@@ -19,16 +19,16 @@
 //! Redis, the client must not cache a reply whose key was invalidated while it waited.
 
 mod commands;
+mod delivery;
 mod exchange;
-mod news;
+mod message;
 mod observer;
 mod prefixes;
 mod table;
-mod told;
 mod trackers;
 
-pub use commands::{end_exception, except_next};
-pub use exchange::{Tracked, Tracking};
-pub use news::{ClientAt, News};
+pub use commands::{clear_caching_override, set_caching_override};
+pub use exchange::{Tracking, TrackingStats};
+pub use message::{ClientRef, TrackingMessage};
 pub use observer::EVENTS;
 pub use trackers::Trackers;

@@ -12,102 +12,106 @@ use crate::rt::mesh::Outbox;
 use crate::shard::Caller;
 
 use super::exchange::Tracking;
-use super::news::{ClientAt, News};
+use super::message::{ClientRef, TrackingMessage};
 
 /// The keyspace events that invalidate a key.
 pub const EVENTS: Events = Events::of(&[
     Event::Created,
     Event::Written,
     Event::ExpirySet,
-    Event::ExpiryTaken,
+    Event::ExpiryRemoved,
     Event::Removed,
     Event::Expired,
     Event::Evicted,
 ]);
 
 /// Keys by the cores of their shards.
-type Elsewhere = BTreeMap<usize, Vec<Box<[u8]>>>;
+type KeysByCore = BTreeMap<usize, Vec<Box<[u8]>>>;
 
 impl Tracking {
     /// A command has run, on every shard that it runs on. Called where somebody tracks.
     #[cold]
-    pub fn note_ran(
+    pub fn on_command(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
         caller: Option<&Caller>,
-        out: &mut impl Outbox<News>,
+        out: &mut impl Outbox<TrackingMessage>,
     ) {
         // These change databases as a whole, wherever their keys lie. No core reads before it hears of it.
         if spec.route == Route::WriteAll(Combine::First) {
             self.flushed();
-            self.broadcast(|| News::Flushed, out);
+            self.broadcast(|| TrackingMessage::Flushed, out);
         }
-        let caller = caller.filter(|caller| caller.is_remembered());
-        if let Some(by) = caller.and_then(ClientAt::of) {
-            self.note_read(by, spec, args, out);
+        let caller = caller.filter(|caller| caller.is_tracked());
+        if let Some(by) = caller.and_then(ClientRef::of) {
+            self.on_read(by, spec, args, out);
         }
     }
 
     /// A connection has run a command, and what it reads is to be remembered.
-    pub fn note_read(
+    pub fn on_read(
         &mut self,
-        by: ClientAt,
+        by: ClientRef,
         spec: &Spec,
         args: Args<'_>,
-        out: &mut impl Outbox<News>,
+        out: &mut impl Outbox<TrackingMessage>,
     ) {
         // Of a script and of a transaction, each command is heard of by itself.
-        let holds_others = matches!(spec.group, Group::Scripting | Group::Transactions);
-        if !spec.flags.has(Flags::READONLY) || holds_others {
+        let has_nested = matches!(spec.group, Group::Scripting | Group::Transactions);
+        if !spec.flags.has(Flags::READONLY) || has_nested {
             return;
         }
-        let mut elsewhere = Elsewhere::new();
+        let mut remote = KeysByCore::new();
         spec.each_key(args, |at| {
             let key = args.get(at);
-            match self.home_of(key) {
-                home if home == self.core => self.read(key, by),
-                home => elsewhere.entry(home).or_default().push(key.into()),
+            match self.owner_of(key) {
+                owner if owner == self.core => self.track_key(key, by),
+                owner => remote.entry(owner).or_default().push(key.into()),
             }
         });
-        for (core, keys) in elsewhere {
-            let news = News::Read(by, keys);
-            out.send(core, news);
+        for (core, keys) in remote {
+            let message = TrackingMessage::Read(by, keys);
+            out.send(core, message);
         }
     }
 
     /// A command has changed keys. Called where somebody tracks.
     #[cold]
-    pub fn note_changed(
+    pub fn on_changes(
         &mut self,
-        by: Option<ClientAt>,
+        by: Option<ClientRef>,
         changes: &[Change],
-        out: &mut impl Outbox<News>,
+        out: &mut impl Outbox<TrackingMessage>,
     ) {
-        let mut elsewhere = Elsewhere::new();
+        let mut remote = KeysByCore::new();
         for change in changes.iter().filter(|change| EVENTS.has(change.event)) {
             let key = &*change.key.as_bytes();
-            self.changed_here(key, by);
-            match self.home_of(key) {
-                home if home == self.core => self.changed(key, by),
-                home => elsewhere.entry(home).or_default().push(key.into()),
+            self.broadcast_key(key, by);
+            match self.owner_of(key) {
+                owner if owner == self.core => self.invalidate_key(key, by),
+                owner => remote.entry(owner).or_default().push(key.into()),
             }
         }
-        for (core, keys) in elsewhere {
-            let news = News::Changed(by, keys);
-            out.send(core, news);
+        for (core, keys) in remote {
+            let message = TrackingMessage::Changed(by, keys);
+            out.send(core, message);
         }
     }
 
     /// This core's shard has other keys now: every connection is to forget everything.
-    pub fn note_replaced(&mut self, out: &mut impl Outbox<News>) {
-        self.is_void = true;
-        self.broadcast(|| News::Replaced, out);
+    pub fn on_shard_replaced(&mut self, out: &mut impl Outbox<TrackingMessage>) {
+        self.invalidate_all = true;
+        self.broadcast(|| TrackingMessage::Replaced, out);
     }
 
-    fn broadcast(&self, news: impl Fn() -> News, out: &mut impl Outbox<News>) {
+    fn broadcast(
+        &self,
+        message: impl Fn() -> TrackingMessage,
+        out: &mut impl Outbox<TrackingMessage>,
+    ) {
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            out.send(core, news());
+            out.send(core, message());
         }
     }
 }

@@ -8,36 +8,36 @@ use indexmap::{IndexMap, IndexSet};
 
 use crate::resp::Error;
 
-use super::news::ClientAt;
+use super::message::ClientRef;
 use super::trackers::Trackers;
 
 /// Prefixes of one connection. None begins as another one does, but for the empty one, which is not looked at
 /// when it comes.
-type Own = BTreeSet<Arc<[u8]>>;
+type ClientPrefixes = BTreeSet<Arc<[u8]>>;
 
 /// Who follows a prefix, and which of its keys have changed.
 #[derive(Default)]
-struct Followed {
-    by: IndexSet<u64>,
+struct PrefixEntry {
+    clients: IndexSet<u64>,
     changed: Changed,
 }
 
 /// Keys in order, and who has changed them; nobody where several have.
-pub(super) type Changed = BTreeMap<Arc<[u8]>, Option<ClientAt>>;
+pub(super) type Changed = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
 
 /// Those of one core.
 pub(super) struct Prefixes {
     core: usize,
     trackers: Trackers,
     /// Connections that track, whatever they follow.
-    clients: IndexMap<u64, Own>,
-    followed: BTreeMap<Arc<[u8]>, Followed>,
+    clients: IndexMap<u64, ClientPrefixes>,
+    by_prefix: BTreeMap<Arc<[u8]>, PrefixEntry>,
     /// How many prefixes there are of each length.
     lengths: BTreeMap<usize, usize>,
     /// Prefixes of which keys have changed.
     changed: BTreeSet<Arc<[u8]>>,
     /// What connections followed that are gone, and still stand above.
-    gone: Vec<(u64, Own)>,
+    pending_removal: Vec<(u64, ClientPrefixes)>,
 }
 
 impl Prefixes {
@@ -47,10 +47,10 @@ impl Prefixes {
             core,
             trackers,
             clients: IndexMap::new(),
-            followed: BTreeMap::new(),
+            by_prefix: BTreeMap::new(),
             lengths: BTreeMap::new(),
             changed: BTreeSet::new(),
-            gone: Vec::new(),
+            pending_removal: Vec::new(),
         }
     }
 
@@ -59,63 +59,63 @@ impl Prefixes {
     }
 
     /// Connection `id` tracks, and follows these prefixes besides those that it does.
-    pub fn begin(&mut self, id: u64, prefixes: &[&[u8]]) {
+    pub fn register(&mut self, id: u64, prefixes: &[&[u8]]) {
         if !self.clients.contains_key(&id) {
-            self.trackers.enter();
+            self.trackers.add_client();
         }
-        let own = self.clients.entry(id).or_default();
+        let registered = self.clients.entry(id).or_default();
         for prefix in prefixes {
             let prefix: Arc<[u8]> = (*prefix).into();
-            if !own.insert(prefix.clone()) {
+            if !registered.insert(prefix.clone()) {
                 continue;
             }
-            let followed = self.followed.entry(prefix.clone()).or_default();
-            if followed.by.insert(id) && followed.by.len() == 1 {
+            let entry = self.by_prefix.entry(prefix.clone()).or_default();
+            if entry.clients.insert(id) && entry.clients.len() == 1 {
                 *self.lengths.entry(prefix.len()).or_default() += 1;
-                self.trackers.set_follow(self.core, true);
+                self.trackers.set_has_prefixes(self.core, true);
             }
         }
     }
 
-    /// Connection `id` does not track any more, or is gone. What it followed goes with [`Prefixes::clear_up`].
-    pub fn end(&mut self, id: u64) {
-        if let Some(own) = self.clients.swap_remove(&id) {
-            self.trackers.leave();
-            if !own.is_empty() {
-                self.gone.push((id, own));
+    /// Connection `id` does not track any more, or is gone. What it followed goes with [`Prefixes::clean_up`].
+    pub fn unregister(&mut self, id: u64) {
+        if let Some(registered) = self.clients.swap_remove(&id) {
+            self.trackers.remove_client();
+            if !registered.is_empty() {
+                self.pending_removal.push((id, registered));
             }
         }
     }
 
     /// Takes out what gone connections followed, `prefixes_max` prefixes at most. Answers whether there are
     /// more.
-    pub fn clear_up(&mut self, prefixes_max: usize) -> bool {
+    pub fn clean_up(&mut self, prefixes_max: usize) -> bool {
         for _ in 0..prefixes_max {
-            let Some((id, own)) = self.gone.last_mut() else {
+            let Some((id, registered)) = self.pending_removal.last_mut() else {
                 return false;
             };
             let id = *id;
-            match own.pop_last() {
+            match registered.pop_last() {
                 // It may track again by now.
                 Some(prefix) if self.of(id).is_some_and(|now| now.contains(&prefix)) => {}
-                Some(prefix) => self.leave(id, &prefix),
-                None => drop(self.gone.pop()),
+                Some(prefix) => self.remove_prefix(id, &prefix),
+                None => drop(self.pending_removal.pop()),
             }
         }
-        !self.gone.is_empty()
+        !self.pending_removal.is_empty()
     }
 
-    fn leave(&mut self, id: u64, prefix: &[u8]) {
-        let Some(followed) = self.followed.get_mut(prefix) else {
+    fn remove_prefix(&mut self, id: u64, prefix: &[u8]) {
+        let Some(entry) = self.by_prefix.get_mut(prefix) else {
             return;
         };
-        followed.by.swap_remove(&id);
-        if !followed.by.is_empty() {
+        entry.clients.swap_remove(&id);
+        if !entry.clients.is_empty() {
             return;
         }
-        self.followed.remove(prefix);
+        self.by_prefix.remove(prefix);
         self.trackers
-            .set_follow(self.core, !self.followed.is_empty());
+            .set_has_prefixes(self.core, !self.by_prefix.is_empty());
         if let Some(count) = self.lengths.get_mut(&prefix.len()) {
             *count -= 1;
             if *count == 0 {
@@ -125,8 +125,8 @@ impl Prefixes {
     }
 
     /// Whether there is something to clear up.
-    pub fn has_gone(&self) -> bool {
-        !self.gone.is_empty()
+    pub fn needs_cleanup(&self) -> bool {
+        !self.pending_removal.is_empty()
     }
 
     /// Connections that track.
@@ -135,24 +135,24 @@ impl Prefixes {
     }
 
     /// What connection `id` follows.
-    pub fn of(&self, id: u64) -> Option<&Own> {
+    pub fn of(&self, id: u64) -> Option<&ClientPrefixes> {
         self.clients.get(&id)
     }
 
     /// Every prefix that is followed here.
     pub fn all(&self) -> impl Iterator<Item = &Arc<[u8]>> {
-        self.followed.keys()
+        self.by_prefix.keys()
     }
 
     /// A key has changed: noted for those who follow it. O(lengths of prefixes).
-    pub fn change(&mut self, key: &Arc<[u8]>, by: Option<ClientAt>) {
+    pub fn change(&mut self, key: &Arc<[u8]>, by: Option<ClientRef>) {
         for (length, _) in self.lengths.range(..=key.len()) {
-            let found = self.followed.get_key_value(&key[..*length]);
+            let found = self.by_prefix.get_key_value(&key[..*length]);
             let Some(prefix) = found.map(|(prefix, _)| prefix.clone()) else {
                 continue;
             };
-            if let Some(followed) = self.followed.get_mut(&prefix) {
-                let changed = followed.changed.entry(key.clone()).or_insert(by);
+            if let Some(entry) = self.by_prefix.get_mut(&prefix) {
+                let changed = entry.changed.entry(key.clone()).or_insert(by);
                 if *changed != by {
                     *changed = None;
                 }
@@ -164,12 +164,12 @@ impl Prefixes {
     /// Takes what has changed, prefix by prefix in order, with who follows each.
     pub fn take_changed(&mut self) -> Vec<(Vec<u64>, Changed)> {
         let prefixes = std::mem::take(&mut self.changed);
-        let followed = prefixes.iter().filter_map(|prefix| {
-            let followed = self.followed.get_mut(prefix)?;
-            let by = followed.by.iter().copied().collect();
-            Some((by, std::mem::take(&mut followed.changed)))
+        let entries = prefixes.iter().filter_map(|prefix| {
+            let entries = self.by_prefix.get_mut(prefix)?;
+            let by = entries.clients.iter().copied().collect();
+            Some((by, std::mem::take(&mut entries.changed)))
         });
-        followed.collect()
+        entries.collect()
     }
 
     /// Why connection `id` cannot follow these prefixes besides those that it does: it would be told twice of a
@@ -177,19 +177,21 @@ impl Prefixes {
     pub fn overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
         let overlaps = overlapping(prefixes);
         prefixes.iter().enumerate().find_map(|(at, prefix)| {
-            let own = self.of(id).and_then(|own| overlapped(own, prefix));
-            if let Some(other) = own {
-                return Some(refusal(prefix, "an existing", other));
+            let registered = self
+                .of(id)
+                .and_then(|registered| overlapped(registered, prefix));
+            if let Some(other) = registered {
+                return Some(overlap_error(prefix, "an existing", other));
             }
             // The first one that overlaps does so with a later one.
             let mut later = prefixes[at + 1..].iter().filter(|_| overlaps[at]);
             let other = later.find(|other| other.starts_with(prefix) || prefix.starts_with(other));
-            other.map(|other| refusal(prefix, "another provided", other))
+            other.map(|other| overlap_error(prefix, "another provided", other))
         })
     }
 }
 
-fn refusal(prefix: &[u8], which: &str, other: &[u8]) -> Error {
+fn overlap_error(prefix: &[u8], which: &str, other: &[u8]) -> Error {
     let text = String::from_utf8_lossy;
     Error::new(format!(
         "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
@@ -199,11 +201,11 @@ fn refusal(prefix: &[u8], which: &str, other: &[u8]) -> Error {
 }
 
 /// The prefix that begins as this one does, or the other way round.
-fn overlapped<'o>(own: &'o Own, prefix: &[u8]) -> Option<&'o [u8]> {
+fn overlapped<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [u8]> {
     // Whatever lies between a prefix and what begins with it begins with it as well.
-    let before = own.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(prefix)));
-    let after = own.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-    let empty = own.first().filter(|first| first.is_empty());
+    let before = registered.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(prefix)));
+    let after = registered.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+    let empty = registered.first().filter(|first| first.is_empty());
     let before = { before }
         .next_back()
         .filter(|other| prefix.starts_with(other));
@@ -246,8 +248,8 @@ mod tests {
     #[test]
     fn prefixes_of_a_connection_do_not_overlap() {
         let mut prefixes = none();
-        prefixes.begin(1, &words("foo bar x"));
-        prefixes.begin(2, &words("a"));
+        prefixes.register(1, &words("foo bar x"));
+        prefixes.register(2, &words("a"));
         for (given, expected) in [
             ("a baz fob", None),
             ("fo", Some("'fo' overlaps with an existing prefix 'foo'")),
@@ -266,25 +268,25 @@ mod tests {
             ),
         ] {
             let error = prefixes.overlap(1, &words(given));
-            let said = error.map(|error| error.0.to_string()).unwrap_or_default();
+            let message = error.map(|error| error.0.to_string()).unwrap_or_default();
             match expected {
-                None => assert_eq!(said, "", "{given}"),
-                Some(expected) => assert!(said.contains(expected), "{given}: {said}"),
+                None => assert_eq!(message, "", "{given}"),
+                Some(expected) => assert!(message.contains(expected), "{given}: {message}"),
             }
         }
         // As in Redis, the empty one comes unseen and then overlaps with all.
-        prefixes.begin(1, &[b""]);
-        let said = prefixes.overlap(1, &[b"zz"]).unwrap().0;
-        assert!(said.contains("existing prefix ''"), "{said}");
+        prefixes.register(1, &[b""]);
+        let message = prefixes.overlap(1, &[b"zz"]).unwrap().0;
+        assert!(message.contains("existing prefix ''"), "{message}");
     }
 
     #[test]
-    fn a_change_is_told_once_for_each_prefix() {
+    fn a_change_is_reported_once_per_prefix() {
         let mut prefixes = none();
-        prefixes.begin(1, &words("user: job:"));
-        prefixes.begin(2, &words("user:"));
-        prefixes.begin(3, &[b""]);
-        let (one, other) = (Some(ClientAt::new(0, 1)), Some(ClientAt::new(0, 2)));
+        prefixes.register(1, &words("user: job:"));
+        prefixes.register(2, &words("user:"));
+        prefixes.register(3, &[b""]);
+        let (one, other) = (Some(ClientRef::new(0, 1)), Some(ClientRef::new(0, 2)));
         for (key, by) in [
             ("user:2", one),
             ("user:1", one),
@@ -295,44 +297,44 @@ mod tests {
         ] {
             prefixes.change(&key.as_bytes().into(), by);
         }
-        let mut told = Vec::new();
+        let mut actual = Vec::new();
         for (by, changed) in prefixes.take_changed() {
             let keys = changed.into_iter();
             let keys = keys.map(|(key, by)| (String::from_utf8_lossy(&key).into_owned(), by));
-            told.push((by, keys.collect::<Vec<_>>()));
+            actual.push((by, keys.collect::<Vec<_>>()));
         }
-        let own = |key: &str, by| (key.to_string(), by);
-        let users = [own("user:1", one), own("user:2", one)];
-        let all = [own("job:1", None), own("us", None)];
+        let entry = |key: &str, by| (key.to_string(), by);
+        let users = [entry("user:1", one), entry("user:2", one)];
+        let all = [entry("job:1", None), entry("us", None)];
         let all = all.into_iter().chain(users.clone()).collect();
         let expected = [
             (vec![3], all),
-            (vec![1], vec![own("job:1", None)]),
+            (vec![1], vec![entry("job:1", None)]),
             (vec![1, 2], users.to_vec()),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(actual, expected);
         assert!(prefixes.take_changed().is_empty());
     }
 
     #[test]
-    fn nothing_is_left_of_who_is_gone() {
+    fn cleanup_removes_all_state_of_unregistered_clients() {
         let mut prefixes = none();
-        prefixes.begin(1, &words("a b c"));
-        prefixes.begin(2, &words("c"));
-        prefixes.begin(3, &[]);
+        prefixes.register(1, &words("a b c"));
+        prefixes.register(2, &words("c"));
+        prefixes.register(3, &[]);
         let trackers = prefixes.trackers().clone();
-        prefixes.end(1);
-        prefixes.end(1);
+        prefixes.unregister(1);
+        prefixes.unregister(1);
         // It comes back before that is through.
-        prefixes.begin(1, &words("b"));
-        assert!(prefixes.clear_up(1));
-        while prefixes.clear_up(1) {}
-        let followed: Vec<&[u8]> = prefixes.all().map(|prefix| &**prefix).collect();
-        assert_eq!(followed, [b"b", b"c"]);
-        assert!(trackers.follow(0) && !trackers.follow(1) && trackers.are_there());
-        (1..4).for_each(|id| prefixes.end(id));
-        while prefixes.clear_up(1) {}
-        assert!(!trackers.follow(0) && !trackers.are_there());
-        assert!(prefixes.followed.is_empty() && prefixes.lengths.is_empty());
+        prefixes.register(1, &words("b"));
+        assert!(prefixes.clean_up(1));
+        while prefixes.clean_up(1) {}
+        let remaining: Vec<&[u8]> = prefixes.all().map(|prefix| &**prefix).collect();
+        assert_eq!(remaining, [b"b", b"c"]);
+        assert!(trackers.has_prefixes(0) && !trackers.has_prefixes(1) && trackers.is_active());
+        (1..4).for_each(|id| prefixes.unregister(id));
+        while prefixes.clean_up(1) {}
+        assert!(!trackers.has_prefixes(0) && !trackers.is_active());
+        assert!(prefixes.by_prefix.is_empty() && prefixes.lengths.is_empty());
     }
 }

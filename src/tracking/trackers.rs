@@ -14,7 +14,7 @@ struct Shared {
     /// Connections that track.
     count: AtomicUsize,
     /// By core, whether a connection there follows a prefix.
-    follow: Box<[AtomicBool]>,
+    has_prefixes: Box<[AtomicBool]>,
 }
 
 impl Trackers {
@@ -22,32 +22,32 @@ impl Trackers {
     pub fn new(cores: usize) -> Trackers {
         Trackers(Arc::new(Shared {
             count: AtomicUsize::new(0),
-            follow: (0..cores).map(|_| AtomicBool::new(false)).collect(),
+            has_prefixes: (0..cores).map(|_| AtomicBool::new(false)).collect(),
         }))
     }
 
     /// Whether any connection of the node tracks.
-    pub fn are_there(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.0.count.load(Ordering::SeqCst) > 0
     }
 
     /// One more connection tracks.
-    pub fn enter(&self) {
+    pub fn add_client(&self) {
         self.0.count.fetch_add(1, Ordering::SeqCst);
     }
 
     /// One less does.
-    pub fn leave(&self) {
+    pub fn remove_client(&self) {
         self.0.count.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Whether somebody on `core` follows a prefix.
-    pub fn follow(&self, core: usize) -> bool {
-        self.0.follow[core].load(Ordering::SeqCst)
+    pub fn has_prefixes(&self, core: usize) -> bool {
+        self.0.has_prefixes[core].load(Ordering::SeqCst)
     }
 
     /// Somebody on `core` follows a prefix from now on, or nobody does.
-    pub fn set_follow(&self, core: usize, follow: bool) {
-        self.0.follow[core].store(follow, Ordering::SeqCst);
+    pub fn set_has_prefixes(&self, core: usize, has_prefixes: bool) {
+        self.0.has_prefixes[core].store(has_prefixes, Ordering::SeqCst);
     }
 }

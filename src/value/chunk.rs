@@ -34,7 +34,7 @@ const TOMBSTONES: u8 = 2;
 const DATABASE: u8 = 3;
 const CATALOG: u8 = 4;
 const REMOVED: u8 = 5;
-const KEPT: u8 = 6;
+const INHERITED: u8 = 6;
 
 /// Where an entry's digested fields begin: behind kind and version.
 const DIGESTED_FROM: usize = 9;
@@ -49,7 +49,7 @@ pub const REMOVED_KEY_AT: usize = 2 + 4;
 #[derive(Debug, Clone, Copy)]
 pub enum Record<'c> {
     Entry(EntryImage<'c>),
-    Tombstones(Tombs<'c>),
+    Tombstones(TombstoneBlock<'c>),
     /// What one shard holds of database `db`.
     Database {
         db: u8,
@@ -65,12 +65,12 @@ pub enum Record<'c> {
         key: &'c [u8],
     },
     /// What the checkpoint before has there still counts, where nothing says otherwise.
-    Kept(Kept),
+    Inherited(InheritedRange),
 }
 
 /// Databases in a range of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kept {
+pub struct InheritedRange {
     /// Bit n stands for database n.
     pub databases: u16,
     pub slot_first: u16,
@@ -102,13 +102,13 @@ impl EntryImage<'_> {
 
 /// Versions at which keys were last deleted, by slot.
 #[derive(Debug, Clone, Copy)]
-pub struct Tombs<'c> {
+pub struct TombstoneBlock<'c> {
     pub db: u8,
     slot_first: u16,
     versions: &'c [u8],
 }
 
-impl Tombs<'_> {
+impl TombstoneBlock<'_> {
     /// (slot, version) of every slot in which a key was deleted.
     pub fn iter(&self) -> impl Iterator<Item = (u16, u64)> {
         let versions = self.versions.as_chunks::<8>().0.iter();
@@ -119,7 +119,7 @@ impl Tombs<'_> {
 }
 
 /// Makes sure that `chunk` begins as a chunk does. Call before the first record.
-pub fn begin_chunk(chunk: &mut Vec<u8>) {
+pub fn start_chunk(chunk: &mut Vec<u8>) {
     if chunk.is_empty() {
         chunk.push(CHUNK_VERSION);
     }
@@ -150,21 +150,21 @@ pub fn put_entry(
 }
 
 /// The share of an entry in a digest that replicas compare: of a large value the part that is looked
-/// at at this `turn`. `bytes` is room to work in.
+/// at at this `round`. `bytes` is room to work in.
 pub fn sample_digest(
     bytes: &mut Vec<u8>,
     db: u8,
     key: &[u8],
     expires_at_ms: u64,
     value: &Value,
-    turn: u64,
+    round: u64,
 ) -> Digest {
     bytes.clear();
     bytes.push(db);
     bytes.extend_from_slice(&expires_at_ms.to_le_bytes());
     bytes.extend_from_slice(&(key.len() as u32).to_le_bytes());
     bytes.extend_from_slice(key);
-    value.write_sample(turn, bytes);
+    value.write_sample(round, bytes);
     Digest::of_entry(bytes)
 }
 
@@ -202,9 +202,9 @@ pub fn put_removed(out: &mut Vec<u8>, db: u8, key: &[u8]) {
 }
 
 /// Appends where the checkpoint before still counts.
-pub fn put_kept(out: &mut Vec<u8>, kept: Kept) {
-    out.push(KEPT);
-    for number in [kept.databases, kept.slot_first, kept.slot_end] {
+pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
+    out.push(INHERITED);
+    for number in [range.databases, range.slot_first, range.slot_end] {
         out.extend_from_slice(&number.to_le_bytes());
     }
 }
@@ -276,7 +276,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
                 return Err(ImageError("slot out of range"));
             }
             let versions = reader.take(slots * 8)?;
-            Record::Tombstones(Tombs {
+            Record::Tombstones(TombstoneBlock {
                 db,
                 slot_first,
                 versions,
@@ -292,7 +292,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
             db: reader.byte()?,
             key: reader.field()?,
         },
-        KEPT => Record::Kept(Kept {
+        INHERITED => Record::Inherited(InheritedRange {
             databases: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
@@ -307,7 +307,7 @@ mod tests {
     use super::*;
     use crate::value::Text;
 
-    const KEPT_THERE: Kept = Kept {
+    const RANGE: InheritedRange = InheritedRange {
         databases: 1 << 3,
         slot_first: 7,
         slot_end: 300,
@@ -315,20 +315,20 @@ mod tests {
 
     fn sample() -> Vec<u8> {
         let mut chunk = Vec::new();
-        begin_chunk(&mut chunk);
-        begin_chunk(&mut chunk);
+        start_chunk(&mut chunk);
+        start_chunk(&mut chunk);
         put_database(&mut chunk, 3, 1, 7);
         let value = Value::String(Text::value(b"value"));
         put_entry(&mut chunk, 3, b"key", 99, 1 << 40, value.view());
         put_tombstones(&mut chunk, 3, 256, &[0, 5, 0, 6]);
         put_catalog(&mut chunk, b"catalog");
         put_removed(&mut chunk, 3, b"gone");
-        put_kept(&mut chunk, KEPT_THERE);
+        put_inherited(&mut chunk, RANGE);
         chunk
     }
 
     #[test]
-    fn records_come_back() {
+    fn records_round_trip() {
         let chunk = sample();
         let mut reader = ChunkReader::new(&chunk).unwrap();
         let (record, _) = reader.next_record().unwrap().unwrap();
@@ -347,10 +347,10 @@ mod tests {
         assert_eq!((entry.expires_at_ms, entry.version), (99, 1 << 40));
         assert_eq!(&bytes[ENTRY_KEY_AT..][..3], b"key");
         assert_eq!(read_record(bytes).unwrap().1, bytes.len());
-        let (Record::Tombstones(tombs), _) = reader.next_record().unwrap().unwrap() else {
+        let (Record::Tombstones(tombstones), _) = reader.next_record().unwrap().unwrap() else {
             panic!("tombstones");
         };
-        assert_eq!(tombs.iter().collect::<Vec<_>>(), [(257, 5), (259, 6)]);
+        assert_eq!(tombstones.iter().collect::<Vec<_>>(), [(257, 5), (259, 6)]);
         let (record, _) = reader.next_record().unwrap().unwrap();
         assert!(matches!(record, Record::Catalog(b"catalog")));
         let (record, bytes) = reader.next_record().unwrap().unwrap();
@@ -363,12 +363,12 @@ mod tests {
         ));
         assert_eq!(&bytes[REMOVED_KEY_AT..], b"gone");
         let (record, _) = reader.next_record().unwrap().unwrap();
-        assert!(matches!(record, Record::Kept(kept) if kept == KEPT_THERE));
+        assert!(matches!(record, Record::Inherited(range) if range == RANGE));
         assert!(reader.next_record().unwrap().is_none());
     }
 
     #[test]
-    fn a_cut_at_any_byte_is_an_error_or_an_earlier_end() {
+    fn a_truncated_chunk_fails_or_ends_at_a_record_boundary() {
         let chunk = sample();
         let mut ends = 0;
         for cut in 1..chunk.len() {

@@ -14,7 +14,7 @@ use super::field::{ImageError, ImageReader, put_field};
 use super::{Kind, Structure, Type, Value};
 
 /// The application's data in a value.
-pub trait Held: Any + Send {
+pub trait CustomData: Any + Send {
     /// Appends what its type reads back: equal states give equal bytes, on every replica.
     fn write(&self, out: &mut Vec<u8>);
 
@@ -24,14 +24,14 @@ pub trait Held: Any + Send {
     /// Bytes that it takes, about, itself included.
     fn bytes(&self) -> usize;
 
-    fn copy(&self) -> Box<dyn Held>;
+    fn copy(&self) -> Box<dyn CustomData>;
 }
 
 /// Reads a state that a version of its type has written.
 ///
 /// # Errors
 /// The bytes are none.
-pub type Read = fn(u32, &[u8]) -> Result<Box<dyn Held>, String>;
+pub type Read = fn(u32, &[u8]) -> Result<Box<dyn CustomData>, String>;
 
 /// A custom value type.
 #[derive(Debug)]
@@ -46,12 +46,12 @@ pub struct CustomType {
 /// The types that this process knows.
 static TYPES: RwLock<Types> = RwLock::new(Types {
     known: Vec::new(),
-    carries_others: false,
+    allows_unknown: false,
 });
 
 struct Types {
     known: Vec<&'static CustomType>,
-    carries_others: bool,
+    allows_unknown: bool,
 }
 
 fn types() -> RwLockReadGuard<'static, Types> {
@@ -82,17 +82,17 @@ impl CustomType {
 
 /// From now on, this process takes values of types that it does not know as they are: a program that moves data
 /// from one server to another need not know what it means.
-pub fn carry_others() {
+pub fn allow_unknown_types() {
     TYPES
         .write()
         .unwrap_or_else(PoisonError::into_inner)
-        .carries_others = true;
+        .allows_unknown = true;
 }
 
 /// What is only carried: the version that wrote it, and its bytes.
-struct Carried(u32, Vec<u8>);
+struct Opaque(u32, Vec<u8>);
 
-impl Held for Carried {
+impl CustomData for Opaque {
     fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.1);
     }
@@ -105,28 +105,28 @@ impl Held for Carried {
         self.1.len()
     }
 
-    fn copy(&self) -> Box<dyn Held> {
-        Box::new(Carried(self.0, self.1.clone()))
+    fn copy(&self) -> Box<dyn CustomData> {
+        Box::new(Opaque(self.0, self.1.clone()))
     }
 }
 
 /// A value of a custom type.
 pub struct Custom {
-    of: &'static CustomType,
-    held: Box<dyn Held>,
+    custom_type: &'static CustomType,
+    data: Box<dyn CustomData>,
     /// As it was behind the last change: what is counted must not change by itself.
     bytes: usize,
     /// Of what replicas compare, until the next change.
-    sum: Cell<Option<u128>>,
+    digest: Cell<Option<u128>>,
 }
 
 impl Custom {
-    pub fn new(of: &'static CustomType, held: Box<dyn Held>) -> Custom {
+    pub fn new(custom_type: &'static CustomType, data: Box<dyn CustomData>) -> Custom {
         Custom {
-            of,
-            bytes: held.bytes(),
-            held,
-            sum: Cell::new(None),
+            custom_type,
+            bytes: data.bytes(),
+            data,
+            digest: Cell::new(None),
         }
     }
 
@@ -135,89 +135,96 @@ impl Custom {
     /// # Errors
     /// This process does not know the type, or an older version of it; or the bytes are none.
     pub fn read(name: &[u8], version: u32, bytes: &[u8]) -> Result<Custom, String> {
-        let shown = name.escape_ascii();
-        let Some(of) = CustomType::find(name) else {
-            if types().carries_others {
+        let escaped = name.escape_ascii();
+        let Some(custom_type) = CustomType::find(name) else {
+            if types().allows_unknown {
                 let name = String::from_utf8_lossy(name).into_owned().leak();
-                let read = |version, bytes: &[u8]| -> Result<Box<dyn Held>, String> {
-                    Ok(Box::new(Carried(version, bytes.to_vec())))
+                let read = |version, bytes: &[u8]| -> Result<Box<dyn CustomData>, String> {
+                    Ok(Box::new(Opaque(version, bytes.to_vec())))
                 };
-                let of = CustomType {
+                let custom_type = CustomType {
                     name,
                     version: u32::MAX,
                     read,
                 };
                 // Once for each type: from here on it is known.
-                Box::leak(Box::new(of)).register();
+                Box::leak(Box::new(custom_type)).register();
                 return Custom::read(name.as_bytes(), version, bytes);
             }
             return Err(format!(
-                "a value of the type '{shown}' of an application, which this one has not registered: run the \
+                "a value of the type '{escaped}' of an application, which this one has not registered: run the \
                  one that has, or register it"
             ));
         };
-        if version > of.version {
+        if version > custom_type.version {
             return Err(format!(
-                "a value of the type '{shown}' in version {version}, and this application knows it up to \
+                "a value of the type '{escaped}' in version {version}, and this application knows it up to \
                  version {}: run the newer one",
-                of.version
+                custom_type.version
             ));
         }
         // The bytes may be a client's, and what reads them the application's.
-        let read = catch_unwind(|| Ok(Custom::new(of, (of.read)(version, bytes)?)));
+        let read = catch_unwind(|| {
+            Ok(Custom::new(
+                custom_type,
+                (custom_type.read)(version, bytes)?,
+            ))
+        });
         let read = read.unwrap_or_else(|_| Err("it makes the application panic".into()));
-        read.map_err(|why: String| format!("a value of the type '{shown}' that is none: {why}"))
+        read.map_err(|reason: String| {
+            format!("a value of the type '{escaped}' that is none: {reason}")
+        })
     }
 
     /// The type's name.
     pub fn name(&self) -> &'static str {
-        self.of.name
+        self.custom_type.name
     }
 
     /// The version that [`Custom::write`] writes.
     pub fn version(&self) -> u32 {
-        let held: &dyn Any = &*self.held;
-        match held.downcast_ref::<Carried>() {
-            Some(Carried(version, _)) => *version,
-            None => self.of.version,
+        let data: &dyn Any = &*self.data;
+        match data.downcast_ref::<Opaque>() {
+            Some(Opaque(version, _)) => *version,
+            None => self.custom_type.version,
         }
     }
 
     /// Appends what [`Custom::read`] reads. O(size of the value).
     pub fn write(&self, out: &mut Vec<u8>) {
-        self.held.write(out);
+        self.data.write(out);
     }
 
     /// The state, where it is a `T`.
-    pub fn get<T: Held>(&self) -> Option<&T> {
-        let held: &dyn Any = &*self.held;
-        held.downcast_ref()
+    pub fn get<T: CustomData>(&self) -> Option<&T> {
+        let data: &dyn Any = &*self.data;
+        data.downcast_ref()
     }
 
     /// Changes the state, where it is a `T`.
-    pub fn change<T: Held, R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
-        let held: &mut dyn Any = &mut *self.held;
-        let changed = catch_unwind(AssertUnwindSafe(|| held.downcast_mut().map(change)));
+    pub fn change<T: CustomData, R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+        let data: &mut dyn Any = &mut *self.data;
+        let changed = catch_unwind(AssertUnwindSafe(|| data.downcast_mut().map(change)));
         // Also where it was changed halfway.
-        self.sum.set(None);
-        self.bytes = self.held.bytes();
+        self.digest.set(None);
+        self.bytes = self.data.bytes();
         changed.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Appends what stands for the value where replicas compare. O(size of the value) behind a change.
     pub(super) fn write_sample(&self, out: &mut Vec<u8>) {
-        let sum = self.sum.get().unwrap_or_else(|| {
+        let sum = self.digest.get().unwrap_or_else(|| {
             let mut bytes = Vec::new();
-            self.held.write_digest(&mut bytes);
+            self.data.write_digest(&mut bytes);
             xxhash_rust::xxh3::xxh3_128(&bytes)
         });
-        self.sum.set(Some(sum));
-        put_field(self.of.name.as_bytes(), out);
+        self.digest.set(Some(sum));
+        put_field(self.custom_type.name.as_bytes(), out);
         out.extend_from_slice(&sum.to_le_bytes());
     }
 
     pub(super) fn write_image(&self, out: &mut Vec<u8>) {
-        put_field(self.of.name.as_bytes(), out);
+        put_field(self.custom_type.name.as_bytes(), out);
         out.extend_from_slice(&self.version().to_le_bytes());
         let length_at = out.len();
         out.extend_from_slice(&[0; 4]);
@@ -230,20 +237,20 @@ impl Custom {
         let (name, version) = (reader.field()?, reader.u32()?);
         let read = Custom::read(name, version, reader.field()?);
         // Whoever reads an image and cannot ends the node: this text is its last.
-        read.map_err(|why| ImageError(why.leak()))
+        read.map_err(|reason| ImageError(reason.leak()))
     }
 }
 
 impl Clone for Custom {
     fn clone(&self) -> Custom {
-        Custom::new(self.of, self.held.copy())
+        Custom::new(self.custom_type, self.data.copy())
     }
 }
 
 impl fmt::Debug for Custom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Own")
-            .field("of", &self.of.name)
+            .field("of", &self.custom_type.name)
             .field("bytes", &self.bytes)
             .finish_non_exhaustive()
     }
@@ -271,7 +278,7 @@ mod tests {
     #[derive(Debug, Clone, PartialEq)]
     struct Count(u64);
 
-    impl Held for Count {
+    impl CustomData for Count {
         fn write(&self, out: &mut Vec<u8>) {
             out.extend_from_slice(&self.0.to_le_bytes());
         }
@@ -284,7 +291,7 @@ mod tests {
             self.0 as usize
         }
 
-        fn copy(&self) -> Box<dyn Held> {
+        fn copy(&self) -> Box<dyn CustomData> {
             Box::new(self.clone())
         }
     }
@@ -300,20 +307,20 @@ mod tests {
     };
 
     #[test]
-    fn a_state_is_written_read_and_compared() {
+    fn a_custom_value_round_trips_and_its_digest_tracks_changes() {
         COUNT.register();
         assert!(!COUNT.register());
-        let mut own = Custom::new(&COUNT, Box::new(Count(7)));
-        let sample = |own: &Custom| {
+        let mut custom = Custom::new(&COUNT, Box::new(Count(7)));
+        let sample = |custom: &Custom| {
             let mut out = Vec::new();
-            own.write_sample(&mut out);
+            custom.write_sample(&mut out);
             out
         };
-        let before = sample(&own);
-        assert_eq!(own.change(|count: &mut Count| count.0 += 1), Some(()));
-        assert!(sample(&own) != before);
-        assert_eq!(own.heap_bytes(), size_of::<Custom>() + 8);
-        let value = own.clone().into_value();
+        let before = sample(&custom);
+        assert_eq!(custom.change(|count: &mut Count| count.0 += 1), Some(()));
+        assert!(sample(&custom) != before);
+        assert_eq!(custom.heap_bytes(), size_of::<Custom>() + 8);
+        let value = custom.clone().into_value();
         let mut image = Vec::new();
         value.write_image(&mut image);
         let read = Value::read_image(&mut ImageReader::new(&image)).unwrap();
@@ -322,13 +329,13 @@ mod tests {
         for cut in 0..image.len() {
             assert!(Value::read_image(&mut ImageReader::new(&image[..cut])).is_err());
         }
-        let why =
+        let reason =
             |name: &[u8], version, bytes: &[u8]| Custom::read(name, version, bytes).unwrap_err();
         assert!(
-            why(b"other", 1, b"").contains("'other' of an application, which this one has not")
+            reason(b"other", 1, b"").contains("'other' of an application, which this one has not")
         );
-        assert!(why(b"count", 3, &[0; 8]).contains("version 3"));
-        assert!(why(b"count", 1, b"x").contains("no 8 bytes"));
-        assert!(why(b"count", 1, b"panic").contains("panic"));
+        assert!(reason(b"count", 3, &[0; 8]).contains("version 3"));
+        assert!(reason(b"count", 1, b"x").contains("no 8 bytes"));
+        assert!(reason(b"count", 1, b"panic").contains("panic"));
     }
 }

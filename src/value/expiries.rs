@@ -16,7 +16,7 @@ pub(super) struct Expiries {
     order: BTreeSet<(u64, Arc<[u8]>)>,
     name_bytes: usize,
     /// For when the keyspace has noted to look at the hash; 0: not at all. No replica depends on it.
-    pub noted_ms: u64,
+    pub scheduled_ms: u64,
 }
 
 impl Expiries {
@@ -81,17 +81,17 @@ impl Expiries {
         }
     }
 
-    /// What is read of each field goes to `each`.
+    /// What is read of each field goes to `visit`.
     ///
     /// # Errors
     /// Its, and where there are too few bytes.
     pub fn read_image(
         reader: &mut ImageReader<'_>,
-        mut each: impl FnMut(&[u8], u64) -> Result<(), ImageError>,
+        mut visit: impl FnMut(&[u8], u64) -> Result<(), ImageError>,
     ) -> Result<(), ImageError> {
         for _ in 0..reader.u32()? {
             let field = reader.field()?;
-            each(field, reader.u64()?)?;
+            visit(field, reader.u64()?)?;
         }
         Ok(())
     }

@@ -242,9 +242,9 @@ struct Natural(Vec<u32>);
 impl Natural {
     fn multiply_add(&mut self, factor: u32, addend: u32) {
         let mut carry = addend as u64;
-        for place in &mut self.0 {
-            let product = *place as u64 * factor as u64 + carry;
-            *place = product as u32;
+        for limb in &mut self.0 {
+            let product = *limb as u64 * factor as u64 + carry;
+            *limb = product as u32;
             carry = product >> 32;
         }
         if carry != 0 {
@@ -259,11 +259,11 @@ impl Natural {
     }
 
     fn shift_left(&mut self, bits: usize) {
-        let (places, rest) = (bits / 32, bits % 32);
+        let (limbs, rest) = (bits / 32, bits % 32);
         if rest > 0 {
             self.multiply_add(1 << rest, 0);
         }
-        self.0.splice(0..0, std::iter::repeat_n(0, places));
+        self.0.splice(0..0, std::iter::repeat_n(0, limbs));
     }
 
     /// The quotient, and whether nothing remains. Bit by bit: the quotient is of about 66 bits.
@@ -293,10 +293,10 @@ impl Natural {
     /// Takes away `other`, which is not larger.
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = false;
-        for (index, place) in self.0.iter_mut().enumerate() {
-            let (rest, first) = place.overflowing_sub(other.0.get(index).copied().unwrap_or(0));
+        for (index, limb) in self.0.iter_mut().enumerate() {
+            let (rest, first) = limb.overflowing_sub(other.0.get(index).copied().unwrap_or(0));
             let (rest, second) = rest.overflowing_sub(borrow as u32);
-            *place = rest;
+            *limb = rest;
             borrow = first || second;
         }
         self.trim();
@@ -304,9 +304,9 @@ impl Natural {
 
     fn halve(&mut self) {
         let mut carry = 0;
-        for place in self.0.iter_mut().rev() {
-            let low = *place & 1;
-            *place = *place >> 1 | carry << 31;
+        for limb in self.0.iter_mut().rev() {
+            let low = *limb & 1;
+            *limb = *limb >> 1 | carry << 31;
             carry = low;
         }
         self.trim();
@@ -320,14 +320,14 @@ impl Natural {
 
     /// Rounds `self * 2^exponent` to 64 bits, half to even. Not zero.
     fn round(&self, exponent: i32) -> (u64, i32) {
-        let places = self.0.len();
-        let top = &self.0[places.saturating_sub(4)..];
+        let limbs = self.0.len();
+        let top = &self.0[limbs.saturating_sub(4)..];
         let bits = top
             .iter()
             .rev()
-            .fold(0u128, |bits, place| bits << 32 | *place as u128);
-        let below = &self.0[..places - top.len()];
-        let sticky = below.iter().any(|place| *place != 0);
+            .fold(0u128, |bits, limb| bits << 32 | *limb as u128);
+        let below = &self.0[..limbs - top.len()];
+        let sticky = below.iter().any(|limb| *limb != 0);
         round(bits | sticky as u128, exponent + below.len() as i32 * 32)
     }
 
@@ -337,9 +337,9 @@ impl Natural {
         self.trim();
         while !self.0.is_empty() {
             let mut rest = 0u64;
-            for place in self.0.iter_mut().rev() {
-                let dividend = rest << 32 | *place as u64;
-                *place = (dividend / 1_000_000_000) as u32;
+            for limb in self.0.iter_mut().rev() {
+                let dividend = rest << 32 | *limb as u64;
+                *limb = (dividend / 1_000_000_000) as u32;
                 rest = dividend % 1_000_000_000;
             }
             groups.push(rest);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_as_redis_documents_them() {
+    fn sums_match_redis() {
         assert_eq!(sum("10.50", "0.1"), "10.6");
         assert_eq!(sum("10.6", "-5"), "5.6");
         assert_eq!(sum("5.0e3", "2.0e2"), "5200");
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn sixty_four_bits_are_kept_and_no_more() {
+    fn results_round_to_a_64_bit_mantissa() {
         assert_eq!(sum("18446744073709551615", "0"), "18446744073709551615");
         // Halfway between two numbers of 64 bits: to the even one.
         assert_eq!(sum("18446744073709551615", "1.5"), "18446744073709551616");
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_input_is_rejected_and_overflow_is_infinite() {
         for bad in [
             "", "-", ".", "e5", "1e", "1e+", "nan", " 1", "1 ", "1.2.3", "1x", "1e5000", "1e-5000",
         ] {

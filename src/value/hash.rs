@@ -1,6 +1,6 @@
 //! Hashes: fields with values.
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
@@ -20,13 +20,13 @@ pub struct Hash(Thin<Large>);
 #[derive(Debug, Clone)]
 struct Large {
     fields: Members<true>,
-    outgrown: bool,
+    is_hashtable: bool,
     /// Where some fields expire. A hash with such ones is not packed.
     expiries: Option<Box<Expiries>>,
 }
 
 /// The flag of a block whose hash Redis would have turned into a `hashtable`; it never turns back.
-const OUTGROWN: u8 = 1;
+const HASHTABLE: u8 = 1;
 
 /// The flag of an image behind whose fields stands when they expire.
 const EXPIRES: u8 = 2;
@@ -41,7 +41,7 @@ pub struct Fields<'h> {
 
 impl<'h> Fields<'h> {
     #[inline]
-    fn is_there(self, field: &[u8]) -> bool {
+    fn is_live(self, field: &[u8]) -> bool {
         let Some(now_ms) = self.now_ms else {
             return true;
         };
@@ -52,13 +52,13 @@ impl<'h> Fields<'h> {
     /// The value of a field. O(1), or O(log n) where something has expired.
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<&'h [u8]> {
-        self.hash.get(field).filter(|_| self.is_there(field))
+        self.hash.get(field).filter(|_| self.is_live(field))
     }
 
     /// All fields with their values, in order.
     pub fn iter(self) -> impl Iterator<Item = (&'h [u8], &'h [u8])> {
         let fields = self.hash.iter();
-        fields.filter(move |(field, _)| self.is_there(field))
+        fields.filter(move |(field, _)| self.is_live(field))
     }
 
     /// How many there are. O(1 + those that have expired).
@@ -80,11 +80,11 @@ impl<'h> Fields<'h> {
         count: usize,
     ) -> (u64, impl Iterator<Item = (&'h [u8], &'h [u8])>) {
         let (next, fields) = self.hash.scan(cursor, count);
-        (next, fields.filter(move |(field, _)| self.is_there(field)))
+        (next, fields.filter(move |(field, _)| self.is_live(field)))
     }
 
     /// The hash itself, where nothing has expired: there fields have indexes.
-    pub fn whole(self) -> Option<&'h Hash> {
+    pub fn unfiltered(self) -> Option<&'h Hash> {
         self.now_ms.is_none().then_some(self.hash)
     }
 }
@@ -132,7 +132,7 @@ impl Hash {
             || value.len() > limits.hash_bytes
             || (is_new && self.len() > limits.hash_fields)
         {
-            self.set_outgrown(true);
+            self.set_hashtable(true);
         }
         is_new
     }
@@ -222,7 +222,7 @@ impl Hash {
 
     /// Takes a field out if it has expired by now: before it is set anew. O(1) where no field expires.
     #[inline]
-    pub fn settle(&mut self, field: &[u8], now_ms: u64) {
+    pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) {
         let is_due = |at_ms: u64| at_ms <= now_ms;
         if self.next_expiry_ms().is_some_and(is_due) && self.expiry_ms(field).is_some_and(is_due) {
             self.remove(field);
@@ -230,23 +230,23 @@ impl Hash {
     }
 
     /// When the keyspace is to look at the hash, if that is not for when it has noted to. It does so from here
-    /// on: `first` is whether only an earlier time counts.
-    pub fn note_expiry(&mut self, first: bool) -> Option<u64> {
+    /// on: `only_if_earlier` is whether only an earlier time counts.
+    pub fn schedule_expiry(&mut self, only_if_earlier: bool) -> Option<u64> {
         let ViewMut::Large(large) = self.0.view_mut() else {
             return None;
         };
         let expiries = large.expiries.as_deref_mut()?;
-        let (next_ms, noted_ms) = (expiries.next_ms()?, expiries.noted_ms);
-        let is_known = first && noted_ms != 0 && noted_ms <= next_ms;
-        (!is_known).then(|| {
-            expiries.noted_ms = next_ms;
+        let (next_ms, scheduled_ms) = (expiries.next_ms()?, expiries.scheduled_ms);
+        let is_scheduled = only_if_earlier && scheduled_ms != 0 && scheduled_ms <= next_ms;
+        (!is_scheduled).then(|| {
+            expiries.scheduled_ms = next_ms;
             next_ms
         })
     }
 
     /// For when the keyspace has noted to look at the hash.
-    pub fn noted_ms(&self) -> Option<u64> {
-        self.expiries().map(|expiries| expiries.noted_ms)
+    pub fn scheduled_ms(&self) -> Option<u64> {
+        self.expiries().map(|expiries| expiries.scheduled_ms)
     }
 
     /// Field and value at `index`. O(1).
@@ -274,7 +274,7 @@ impl Hash {
 
     /// One step of a scan: the next cursor (0: through) and the fields visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], &[u8])>) {
-        let count = match self.is_outgrown() {
+        let count = match self.is_hashtable() {
             true => count,
             false => self.len(),
         };
@@ -283,22 +283,22 @@ impl Hash {
     }
 
     #[inline]
-    fn is_outgrown(&self) -> bool {
+    fn is_hashtable(&self) -> bool {
         match self.0.view() {
-            View::Packed(block) => block.flags() & OUTGROWN != 0,
-            View::Large(large) => large.outgrown,
+            View::Packed(block) => block.flags() & HASHTABLE != 0,
+            View::Large(large) => large.is_hashtable,
         }
     }
 
-    fn set_outgrown(&mut self, outgrown: bool) {
+    fn set_hashtable(&mut self, is_hashtable: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(outgrown as u8 * OUTGROWN),
-            ViewMut::Large(large) => large.outgrown = outgrown,
+            ViewMut::Packed(block) => block.set_flags(is_hashtable as u8 * HASHTABLE),
+            ViewMut::Large(large) => large.is_hashtable = is_hashtable,
         }
     }
 
     pub(super) fn encoding(&self) -> &'static str {
-        match self.is_outgrown() {
+        match self.is_hashtable() {
             true => "hashtable",
             false => "listpack",
         }
@@ -307,7 +307,7 @@ impl Hash {
     pub(super) fn write_image(&self, out: &mut Vec<u8>) {
         let expiries = self.expiries();
         let expires = if expiries.is_some() { EXPIRES } else { 0 };
-        out.push((self.is_outgrown() as u8 * OUTGROWN) | expires);
+        out.push((self.is_hashtable() as u8 * HASHTABLE) | expires);
         put_count(self.len(), out);
         for (field, value) in self.iter() {
             put_field(field, out);
@@ -325,7 +325,7 @@ impl Hash {
             let field = reader.field()?;
             hash.insert(field, reader.field()?, &EncodingLimits::NONE);
         }
-        hash.set_outgrown(flags & OUTGROWN != 0);
+        hash.set_hashtable(flags & HASHTABLE != 0);
         if flags & EXPIRES != 0 {
             Expiries::read_image(reader, |field, at_ms| {
                 hash.get(field)
@@ -341,7 +341,7 @@ impl Hash {
     fn to_large(&self) -> Large {
         let mut large = Large {
             fields: Members::new(),
-            outgrown: self.is_outgrown(),
+            is_hashtable: self.is_hashtable(),
             expiries: None,
         };
         for (field, value) in self.iter() {
@@ -362,7 +362,7 @@ impl Hash {
     /// Gives the large form up where the fields that are left are short enough.
     #[cold]
     fn repack(&mut self) {
-        let mut block = Block::new(self.is_outgrown() as u8 * OUTGROWN);
+        let mut block = Block::new(self.is_hashtable() as u8 * HASHTABLE);
         for (field, value) in self.iter() {
             let added = records::push::<true>(&mut block, field, value, records::NO_TAIL);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
@@ -376,7 +376,7 @@ impl Hash {
 impl Drop for Large {
     /// A large one is freed on another thread.
     fn drop(&mut self) {
-        if self.fields.len() > FREED_HERE_MAX {
+        if self.fields.len() > INLINE_FREE_ELEMENTS_MAX {
             let fields = std::mem::replace(&mut self.fields, Members::new());
             discard((fields, self.expiries.take()));
         }
@@ -389,8 +389,8 @@ impl Kind for Hash {
         self.next_expiry_ms().is_some()
     }
 
-    fn settle(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.settle(is_sparse);
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
     }
 
     fn into_value(self) -> Value {
@@ -415,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_expire_each_by_itself() {
+    fn fields_expire_independently() {
         let mut hash = Hash::default();
         let limits = EncodingLimits::default();
         for field in [b"a", b"b", b"c", b"d"] {
@@ -425,55 +425,61 @@ mod tests {
         for (field, at_ms) in [(b"a", 30), (b"b", 10), (b"c", 20), (b"x", 5)] {
             hash.set_expiry(field, Some(at_ms));
         }
-        let there = |hash: &Hash, now_ms| {
+        let live = |hash: &Hash, now_ms| {
             let fields = hash.fields_at(now_ms);
             let names: Vec<u8> = fields.iter().map(|(field, _)| field[0]).collect();
             assert_eq!(names.len(), fields.len());
-            assert_eq!(fields.whole().is_some(), names.len() == hash.len());
+            assert_eq!(fields.unfiltered().is_some(), names.len() == hash.len());
             String::from_utf8(names).unwrap()
         };
-        assert_eq!(there(&hash, 9), "abcd");
-        assert_eq!(there(&hash, 10), "acd");
-        assert_eq!(there(&hash, 99), "d");
+        assert_eq!(live(&hash, 9), "abcd");
+        assert_eq!(live(&hash, 10), "acd");
+        assert_eq!(live(&hash, 99), "d");
         assert_eq!(hash.fields_at(20).get(b"c"), None);
         assert_eq!(hash.fields_at(20).get(b"a"), Some(&b"value"[..]));
         assert!(hash.due(20).eq([&b"b"[..], b"c"]));
         let mut image = Vec::new();
         hash.write_image(&mut image);
-        let mut back = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
-        assert_eq!(back.expiry_ms(b"c"), Some(20));
-        assert_eq!(there(&back, 10), "acd");
+        let mut restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert_eq!(restored.expiry_ms(b"c"), Some(20));
+        assert_eq!(live(&restored, 10), "acd");
         // Another value leaves the time, and who is taken out and comes back has none.
-        back.insert(b"b", b"other", &limits);
-        assert_eq!(back.next_expiry_ms(), Some(10));
-        assert!(back.remove(b"b"));
-        back.insert(b"b", b"value", &limits);
-        back.set_expiry(b"c", None);
+        restored.insert(b"b", b"other", &limits);
+        assert_eq!(restored.next_expiry_ms(), Some(10));
+        assert!(restored.remove(b"b"));
+        restored.insert(b"b", b"value", &limits);
+        restored.set_expiry(b"c", None);
         assert_eq!(
-            (back.next_expiry_ms(), there(&back, 99).len()),
+            (restored.next_expiry_ms(), live(&restored, 99).len()),
             (Some(30), 3)
         );
-        back.set_expiry(b"a", None);
-        assert_eq!((back.next_expiry_ms(), back.heap_bytes()), (None, packed));
+        restored.set_expiry(b"a", None);
+        assert_eq!(
+            (restored.next_expiry_ms(), restored.heap_bytes()),
+            (None, packed)
+        );
     }
 
     /// The keyspace hears of a time once, and of the next one when it asks again.
     #[test]
-    fn a_time_is_noted_once() {
+    fn a_later_expiry_is_scheduled_only_on_request() {
         let mut hash = Hash::default();
         hash.insert(b"a", b"", &EncodingLimits::default());
         hash.insert(b"b", b"", &EncodingLimits::default());
-        assert_eq!(hash.note_expiry(true), None);
-        for (at_ms, noted) in [(50, Some(50)), (60, None), (40, Some(40))] {
+        assert_eq!(hash.schedule_expiry(true), None);
+        for (at_ms, scheduled) in [(50, Some(50)), (60, None), (40, Some(40))] {
             hash.set_expiry(b"a", Some(at_ms));
-            assert_eq!(hash.note_expiry(true), noted);
-            assert!(hash.noted_ms() <= hash.next_expiry_ms());
+            assert_eq!(hash.schedule_expiry(true), scheduled);
+            assert!(hash.scheduled_ms() <= hash.next_expiry_ms());
         }
         hash.set_expiry(b"b", Some(70));
         hash.remove(b"a");
-        assert_eq!((hash.note_expiry(true), hash.noted_ms()), (None, Some(40)));
         assert_eq!(
-            (hash.note_expiry(false), hash.noted_ms()),
+            (hash.schedule_expiry(true), hash.scheduled_ms()),
+            (None, Some(40))
+        );
+        assert_eq!(
+            (hash.schedule_expiry(false), hash.scheduled_ms()),
             (Some(70), Some(70))
         );
     }
@@ -493,9 +499,9 @@ mod tests {
         }
         let mut image = Vec::new();
         hash.write_image(&mut image);
-        let back = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
-        assert!(hash.iter().eq(back.iter()));
-        assert_eq!(back.encoding(), "hashtable");
-        assert_eq!(back.get(b"field 39"), Some(&[b'v'; 39][..]));
+        let restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(hash.iter().eq(restored.iter()));
+        assert_eq!(restored.encoding(), "hashtable");
+        assert_eq!(restored.get(b"field 39"), Some(&[b'v'; 39][..]));
     }
 }

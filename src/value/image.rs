@@ -36,7 +36,7 @@ const SET: u8 = 2;
 const HASH: u8 = 3;
 const SORTED_SET: u8 = 4;
 const STREAM: u8 = 5;
-const OWN: u8 = 6;
+const CUSTOM: u8 = 6;
 const IDEMPOTENT_STREAM: u8 = 7;
 
 impl ValueRef<'_> {
@@ -67,9 +67,9 @@ impl ValueRef<'_> {
                 out.push(stream.idempotency().map_or(STREAM, |_| IDEMPOTENT_STREAM));
                 stream.write_image(out);
             }
-            ValueRef::Custom(own) => {
-                out.push(OWN);
-                own.write_image(out);
+            ValueRef::Custom(custom) => {
+                out.push(CUSTOM);
+                custom.write_image(out);
             }
         }
     }
@@ -111,7 +111,7 @@ impl Value {
             SORTED_SET => SortedSet::read_image(reader).map(Kind::into_value),
             STREAM => Stream::read_image(reader).map(Kind::into_value),
             IDEMPOTENT_STREAM => Stream::read_idempotent_image(reader).map(Kind::into_value),
-            OWN => Custom::read_image(reader).map(Kind::into_value),
+            CUSTOM => Custom::read_image(reader).map(Kind::into_value),
             _ => Err(ImageError("unknown kind")),
         }
     }

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 use crate::rt::memory::good_size;
 
 use super::encoding::EncodingLimits;
 use super::field::{ImageError, ImageReader, put_count, put_field};
-use super::packed::elements::{self, Bytes, End, element_bytes};
+use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, Either, RUN_BYTES, Run, Thin, View, ViewMut};
 use super::{Kind, Text, Value};
 
@@ -31,12 +31,12 @@ struct Large {
     quicklist: bool,
 }
 
-/// The flag of a block whose list Redis would have turned into a `quicklist`, see [`List::settle`].
+/// The flag of a block whose list Redis would have turned into a `quicklist`, see [`List::update_encoding`].
 const QUICKLIST: u8 = 1;
 
 /// Whether a block has room for a string of `len` bytes more.
 #[inline]
-fn has_room(block: &Block, len: usize) -> bool {
+fn fits(block: &Block, len: usize) -> bool {
     block.bytes().len() + element_bytes(len) <= PACKED_BYTES_MAX
 }
 
@@ -72,7 +72,7 @@ impl List {
     #[inline]
     fn push(&mut self, end: End, bytes: &[u8]) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) if has_room(block, bytes.len()) => {
+            ViewMut::Packed(block) if fits(block, bytes.len()) => {
                 elements::push(block, end, bytes);
             }
             _ => self.enlarge().push(end, bytes),
@@ -106,8 +106,8 @@ impl List {
         match self.0.view() {
             View::Packed(block) => elements::get(block, index),
             View::Large(large) => {
-                let (at, place) = large.locate(index)?;
-                elements::get(&large.runs[at], place)
+                let (at, offset) = large.locate(index)?;
+                elements::get(&large.runs[at], offset)
             }
         }
     }
@@ -119,8 +119,8 @@ impl List {
         }
         let is_set = match self.0.view_mut() {
             ViewMut::Packed(block) => {
-                let room = PACKED_BYTES_MAX - block.bytes().len();
-                elements::set(block, index, bytes, room)
+                let free_bytes = PACKED_BYTES_MAX - block.bytes().len();
+                elements::set(block, index, bytes, free_bytes)
             }
             ViewMut::Large(_) => false,
         };
@@ -133,7 +133,7 @@ impl List {
     /// Puts an element before the one at `index`; `index == len()` puts it last.
     pub fn insert(&mut self, index: usize, bytes: &[u8]) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) if has_room(block, bytes.len()) => {
+            ViewMut::Packed(block) if fits(block, bytes.len()) => {
                 elements::insert(block, index, bytes);
             }
             _ => self.enlarge().insert(index, bytes),
@@ -183,9 +183,9 @@ impl List {
         let elements = match self.0.view() {
             View::Packed(block) => Either::Packed(elements::iter_from(block, start)),
             View::Large(large) => {
-                let (at, place) = large.locate(start).unwrap_or((large.runs.len(), 0));
+                let (at, offset) = large.locate(start).unwrap_or((large.runs.len(), 0));
                 let mut runs = large.runs.range(at..);
-                let first = runs.next().map(|first| elements::iter_from(first, place));
+                let first = runs.next().map(|first| elements::iter_from(first, offset));
                 let rest = runs.flat_map(elements::iter);
                 Either::Large(first.into_iter().flatten().chain(rest))
             }
@@ -196,7 +196,7 @@ impl List {
     /// Takes note of the form that Redis would give the list. To be called behind every command that
     /// changed it. O(1).
     #[inline]
-    pub fn settle(&mut self, limits: &EncodingLimits) {
+    pub fn update_encoding(&mut self, limits: &EncodingLimits) {
         let (len, bytes) = match self.0.view() {
             View::Packed(block) => (block.count(), block.bytes().len()),
             View::Large(large) => (large.len, large.packed_bytes),
@@ -259,7 +259,7 @@ impl List {
             if block.count() > 0 {
                 let mut run = Run::new(End::Back, 0);
                 elements::append(&mut run, block);
-                large.put(0, run);
+                large.insert_run(0, run);
             }
             self.0 = Thin::large(large);
         }
@@ -311,7 +311,7 @@ impl Large {
         result
     }
 
-    fn put(&mut self, at: usize, run: Run) {
+    fn insert_run(&mut self, at: usize, run: Run) {
         self.len += run.count();
         self.packed_bytes += run.bytes().len();
         self.run_bytes += run.heap_bytes();
@@ -320,7 +320,7 @@ impl Large {
 
     /// Accounts for a run that has gone.
     #[inline]
-    fn leave(&mut self, run: &Run) {
+    fn subtract_run(&mut self, run: &Run) {
         self.len -= run.count();
         self.packed_bytes -= run.bytes().len();
         self.run_bytes -= run.heap_bytes();
@@ -333,8 +333,8 @@ impl Large {
             End::Front => (self.runs.front(), 0),
             End::Back => (self.runs.back(), self.runs.len()),
         };
-        if !last.is_some_and(|run| run.has_room_at(end, needed)) {
-            self.put(at, Run::new(end, needed));
+        if !last.is_some_and(|run| run.fits_at(end, needed)) {
+            self.insert_run(at, Run::new(end, needed));
         } else if end == End::Back {
             at -= 1;
         }
@@ -351,23 +351,23 @@ impl Large {
         if self.runs[at].count() == 0
             && let Some(run) = self.runs.remove(at)
         {
-            self.leave(&run);
+            self.subtract_run(&run);
         }
         text
     }
 
     /// Replaces the element at `index`, which is there.
     fn set(&mut self, index: usize, bytes: &[u8]) {
-        let Some((at, place)) = self.locate(index) else {
+        let Some((at, offset)) = self.locate(index) else {
             return;
         };
         let run = &self.runs[at];
-        let room = match run.count() {
+        let free_bytes = match run.count() {
             1 => usize::MAX / 2,
-            _ => run.room(),
+            _ => run.free_bytes(),
         };
-        if !self.change(at, |run| elements::set(run, place, bytes, room)) {
-            self.change(at, |run| elements::take(run, place));
+        if !self.change(at, |run| elements::set(run, offset, bytes, free_bytes)) {
+            self.change(at, |run| elements::take(run, offset));
             self.insert(index, bytes);
         }
     }
@@ -375,30 +375,30 @@ impl Large {
     /// Puts an element before the one at `index`, or last. A full run is halved before.
     fn insert(&mut self, index: usize, bytes: &[u8]) {
         let needed = element_bytes(bytes.len());
-        let Some((mut at, mut place)) = self.locate(index) else {
+        let Some((mut at, mut offset)) = self.locate(index) else {
             return self.push(End::Back, bytes);
         };
-        while self.runs[at].room() < needed {
+        while self.runs[at].free_bytes() < needed {
             let count = self.runs[at].count();
-            if place == 0 || place == count {
+            if offset == 0 || offset == count {
                 // Between two runs: last in the one before, or in one of its own.
-                at += usize::from(place > 0);
-                place = 0;
-                if at > 0 && self.runs[at - 1].room() >= needed {
+                at += usize::from(offset > 0);
+                offset = 0;
+                if at > 0 && self.runs[at - 1].free_bytes() >= needed {
                     at -= 1;
-                    place = self.runs[at].count();
+                    offset = self.runs[at].count();
                 } else {
-                    self.put(at, Run::new(End::Back, needed));
+                    self.insert_run(at, Run::new(End::Back, needed));
                 }
                 break;
             }
-            let behind = self.change(at, |run| run.split_off(count / 2));
-            self.put(at + 1, behind);
-            if place > count / 2 {
-                (at, place) = (at + 1, place - count / 2);
+            let tail = self.change(at, |run| run.split_off(count / 2));
+            self.insert_run(at + 1, tail);
+            if offset > count / 2 {
+                (at, offset) = (at + 1, offset - count / 2);
             }
         }
-        self.change(at, |run| elements::insert(run, place, bytes));
+        self.change(at, |run| elements::insert(run, offset, bytes));
     }
 
     fn remove_equal(&mut self, bytes: &[u8], limit: usize, from: End) -> usize {
@@ -414,7 +414,7 @@ impl Large {
             left -= self.change(at, |run| elements::remove_equal(run, bytes, left, from));
         }
         if left < limit {
-            self.tidy();
+            self.compact();
         }
         limit - left
     }
@@ -423,18 +423,18 @@ impl Large {
     fn trim(&mut self, start: usize, end: usize) {
         let last = end.checked_sub(1).filter(|last| start <= *last);
         let ends = (self.locate(start), last.and_then(|last| self.locate(last)));
-        let (Some((first, before)), Some((last, behind))) = ends else {
+        let (Some((first, first_offset)), Some((last, last_offset))) = ends else {
             return *self = Large::new(self.quicklist);
         };
-        self.change(last, |run| elements::trim(run, 0, behind + 1));
-        let mut gone = self.runs.split_off(last + 1);
+        self.change(last, |run| elements::trim(run, 0, last_offset + 1));
+        let mut removed = self.runs.split_off(last + 1);
         let count = self.runs[first].count();
-        self.change(first, |run| elements::trim(run, before, count));
+        self.change(first, |run| elements::trim(run, first_offset, count));
         let kept = self.runs.split_off(first);
-        gone.extend(std::mem::replace(&mut self.runs, kept));
-        gone.iter().for_each(|run| self.leave(run));
-        if gone.len() > FREED_HERE_MAX {
-            discard(gone);
+        removed.extend(std::mem::replace(&mut self.runs, kept));
+        removed.iter().for_each(|run| self.subtract_run(run));
+        if removed.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(removed);
         }
     }
 
@@ -464,16 +464,16 @@ impl Large {
     }
 
     /// Drops empty runs and joins small neighbours, so that few runs are walked over.
-    fn tidy(&mut self) {
+    fn compact(&mut self) {
         for run in std::mem::take(&mut self.runs) {
             let len = run.bytes().len();
             let last = self.runs.back();
-            let is_joined = last.is_some_and(|last| last.bytes().len() + len <= RUN_BYTES / 2);
-            if run.count() > 0 && !is_joined {
+            let should_merge = last.is_some_and(|last| last.bytes().len() + len <= RUN_BYTES / 2);
+            if run.count() > 0 && !should_merge {
                 self.runs.push_back(run);
                 continue;
             }
-            self.leave(&run);
+            self.subtract_run(&run);
             if run.count() > 0 {
                 let last = self.runs.len() - 1;
                 self.change(last, |last| elements::append(last, &run));
@@ -485,15 +485,15 @@ impl Large {
 impl Drop for Large {
     /// A large one is freed on another thread.
     fn drop(&mut self) {
-        if self.runs.len() > FREED_HERE_MAX {
+        if self.runs.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.runs));
         }
     }
 }
 
 impl Kind for List {
-    fn settle(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.settle(is_sparse);
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
     }
 
     fn into_value(self) -> Value {
@@ -504,8 +504,8 @@ impl Kind for List {
         match self.0.view() {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
-                let places = large.runs.capacity() * size_of::<Run>();
-                Thin::<Large>::LARGE_BYTES + good_size(places) + large.run_bytes
+                let deque_bytes = large.runs.capacity() * size_of::<Run>();
+                Thin::<Large>::LARGE_BYTES + good_size(deque_bytes) + large.run_bytes
             }
         }
     }

@@ -19,7 +19,7 @@ fn check(list: &List, model: &[Vec<u8>]) {
 }
 
 #[test]
-fn equals_a_vector() {
+fn list_matches_a_vector_model() {
     let mut draw = 1u64;
     let mut below = |bound: usize| {
         draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -88,12 +88,12 @@ fn equals_a_vector() {
     check(&list, &model);
     let mut image = Vec::new();
     list.write_image(&mut image);
-    let back = List::read_image(&mut ImageReader::new(&image)).unwrap();
-    check(&back, &model);
+    let restored = List::read_image(&mut ImageReader::new(&image)).unwrap();
+    check(&restored, &model);
 }
 
 #[test]
-fn names_follow_the_size() {
+fn encoding_changes_at_the_size_limits() {
     let limits = |list_size| EncodingLimits {
         list_size,
         ..EncodingLimits::default()
@@ -102,17 +102,17 @@ fn names_follow_the_size() {
     for (list_size, small, again) in [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)] {
         let limits = limits(list_size);
         let mut list = List::default();
-        let mut named = |len: usize, expected: &str| {
+        let mut expect_encoding = |len: usize, expected: &str| {
             while list.len() < len {
                 list.push_back(&[b'x'; 40]);
             }
             list.trim(0, len);
-            list.settle(&limits);
+            list.update_encoding(&limits);
             assert_eq!(list.encoding(), expected, "{len} for {list_size}");
         };
-        named(small, "listpack");
-        named(small + 1, "quicklist");
-        named(again + 1, "quicklist");
-        named(again, "listpack");
+        expect_encoding(small, "listpack");
+        expect_encoding(small + 1, "quicklist");
+        expect_encoding(again + 1, "quicklist");
+        expect_encoding(again, "listpack");
     }
 }

@@ -47,8 +47,8 @@ pub use list::List;
 pub use member::Member;
 pub use set::Set;
 pub use stream::{
-    Claim, Claimed, Consumer, Cut, Group, Idempotency, Pending, References, Stream, StreamEntry,
-    StreamId, StreamRules, Trim, TrimTo,
+    Claim, Claimed, Consumer, Group, Idempotency, Pending, References, Stream, StreamEntry,
+    StreamId, StreamRules, Trim, TrimPlan, TrimTo,
 };
 pub use text::Text;
 pub use view::{StringRef, Structure, Type, ValueRef};
@@ -78,7 +78,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::SortedSet(set) => ValueRef::SortedSet(set),
             Value::Stream(stream) => ValueRef::Stream(stream),
-            Value::Custom(own) => ValueRef::Custom(own),
+            Value::Custom(custom) => ValueRef::Custom(custom),
         }
     }
 
@@ -102,7 +102,7 @@ impl Value {
             Value::Hash(hash) => hash.heap_bytes(),
             Value::SortedSet(set) => set.heap_bytes(),
             Value::Stream(stream) => stream.heap_bytes(),
-            Value::Custom(own) => own.heap_bytes(),
+            Value::Custom(custom) => custom.heap_bytes(),
         }
     }
 }
@@ -121,7 +121,7 @@ pub trait Kind: Sized {
     }
 
     /// Moves to another place in memory where its own `is_sparse`. What is large stays.
-    fn settle(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
+    fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }
 
 impl Kind for Text {

@@ -11,7 +11,7 @@ const NODE_MAX: usize = 64;
 const NODE_MIN: usize = NODE_MAX / 4;
 
 /// Places by which a node grows.
-const PLACES: usize = 16;
+const CAPACITY_STEP: usize = 16;
 
 /// A member with its score. The order is by score, then by the member's bytes.
 #[derive(Debug, Clone, Copy)]
@@ -22,14 +22,14 @@ pub(super) struct Item {
 
 /// What parts two neighbours of a node. Its member may have gone since: it has bytes of its own.
 #[derive(Debug)]
-struct Fence {
+struct Separator {
     score: f64,
     member: Text,
 }
 
-impl Fence {
+impl Separator {
     fn new(item: &Item) -> Self {
-        Fence {
+        Separator {
             score: item.score,
             member: Text::key(item.member.name()),
         }
@@ -53,26 +53,28 @@ impl Fence {
 
 /// How many of the items come before (score, member).
 #[inline]
-fn place_of(items: &[Item], score: f64, member: &[u8]) -> usize {
+fn lower_bound(items: &[Item], score: f64, member: &[u8]) -> usize {
     let lower = items.partition_point(|item| item.score < score);
     let tied = items[lower..].partition_point(|item| item.score == score);
     match tied {
         0 => lower,
-        _ => lower + place_among(&items[lower..lower + tied], member),
+        _ => lower + lower_bound_by_name(&items[lower..lower + tied], member),
     }
 }
 
 /// How many of the items, which all have one score, come before `member`.
 ///
 /// Each name is a cache miss: several are asked for at once, and few times.
-fn place_among(items: &[Item], member: &[u8]) -> usize {
-    const ASKED: usize = 8;
+fn lower_bound_by_name(items: &[Item], member: &[u8]) -> usize {
+    const PROBES: usize = 8;
     let (mut start, mut end) = (0, items.len());
     while start < end {
-        let step = (end - start).div_ceil(ASKED);
-        let asked = items[start..end].iter().step_by(step);
-        asked.clone().for_each(|item| item.member.ask());
-        let before = asked.take_while(|item| item.member.name() < member).count();
+        let step = (end - start).div_ceil(PROBES);
+        let probes = items[start..end].iter().step_by(step);
+        probes.clone().for_each(|item| item.member.prefetch());
+        let before = probes
+            .take_while(|item| item.member.name() < member)
+            .count();
         if before == 0 {
             break;
         }
@@ -88,7 +90,7 @@ fn place_among(items: &[Item], member: &[u8]) -> usize {
 pub(super) struct Order {
     root: Node,
     len: usize,
-    /// Bytes that the allocator gave for the nodes: the sum of [`Node::own_bytes`].
+    /// Bytes that the allocator gave for the nodes: the sum of [`Node::shallow_bytes`].
     heap_bytes: usize,
 }
 
@@ -101,7 +103,7 @@ enum Node {
 /// `fences[i]` is not above any item of `children[i + 1]` and above every item of `children[i]`.
 #[derive(Debug)]
 struct Inner {
-    fences: Vec<Fence>,
+    separators: Vec<Separator>,
     children: Vec<Child>,
 }
 
@@ -112,11 +114,11 @@ struct Child {
     node: Box<Node>,
 }
 
-/// Inserts into a vector that grows by [`PLACES`].
+/// Inserts into a vector that grows by [`CAPACITY_STEP`].
 #[inline]
 fn put<T>(items: &mut Vec<T>, at: usize, item: T) {
     if items.len() == items.capacity() {
-        items.reserve_exact(PLACES - items.len() % PLACES);
+        items.reserve_exact(CAPACITY_STEP - items.len() % CAPACITY_STEP);
     }
     items.insert(at, item);
 }
@@ -124,15 +126,15 @@ fn put<T>(items: &mut Vec<T>, at: usize, item: T) {
 /// Appends all of another vector.
 fn append<T>(items: &mut Vec<T>, mut more: Vec<T>) {
     let len = items.len() + more.len();
-    items.reserve_exact(len.next_multiple_of(PLACES) - items.len());
+    items.reserve_exact(len.next_multiple_of(CAPACITY_STEP) - items.len());
     items.append(&mut more);
 }
 
 #[inline]
-fn places_bytes<T>(items: &Vec<T>) -> usize {
+fn vec_bytes<T>(items: &Vec<T>) -> usize {
     match items.capacity() {
         0 => 0,
-        places => good_size(places * size_of::<T>()),
+        capacity => good_size(capacity * size_of::<T>()),
     }
 }
 
@@ -148,13 +150,13 @@ impl Order {
     /// Puts an item in; it is not there yet.
     pub(super) fn insert(&mut self, item: Item) {
         self.len += 1;
-        if let Some((fence, right)) = self.root.insert(item, &mut self.heap_bytes) {
+        if let Some((separator, right)) = self.root.insert(item, &mut self.heap_bytes) {
             let left = std::mem::replace(&mut self.root, Node::Leaf(Vec::new()));
             self.root = Node::Inner(Inner {
-                fences: vec![fence],
+                separators: vec![separator],
                 children: vec![Child::new(left), Child::new(right)],
             });
-            self.heap_bytes += self.root.own_bytes();
+            self.heap_bytes += self.root.shallow_bytes();
         }
     }
 
@@ -163,17 +165,17 @@ impl Order {
         let removed = self.root.remove(score, member, &mut self.heap_bytes);
         if removed {
             self.len -= 1;
-            self.lower();
+            self.collapse_root();
         }
         removed
     }
 
     /// Makes the only child of a root the root.
-    fn lower(&mut self) {
+    fn collapse_root(&mut self) {
         if let Node::Inner(inner) = &mut self.root
             && inner.children.len() == 1
         {
-            self.heap_bytes -= inner.own_bytes();
+            self.heap_bytes -= inner.shallow_bytes();
             if let Some(only) = inner.children.pop() {
                 self.root = *only.node;
             }
@@ -186,28 +188,32 @@ impl Order {
     pub(super) fn partition_point(&self, before: impl Fn(&[u8], f64) -> bool) -> usize {
         self.search(
             |items| items.partition_point(|item| before(item.member.name(), item.score)),
-            |fence| before(fence.member(), fence.score),
+            |separator| before(separator.member(), separator.score),
         )
     }
 
     /// How many items come before (score, member).
     pub(super) fn rank_of(&self, score: f64, member: &[u8]) -> usize {
         self.search(
-            |items| place_of(items, score, member),
-            |fence| !fence.is_above(score, member),
+            |items| lower_bound(items, score, member),
+            |separator| !separator.is_above(score, member),
         )
     }
 
     #[inline]
-    fn search(&self, place: impl Fn(&[Item]) -> usize, left: impl Fn(&Fence) -> bool) -> usize {
+    fn search(
+        &self,
+        leaf_index: impl Fn(&[Item]) -> usize,
+        left: impl Fn(&Separator) -> bool,
+    ) -> usize {
         let mut node = &self.root;
-        let mut passed = 0;
+        let mut rank = 0;
         loop {
             match node {
-                Node::Leaf(items) => return passed + place(items),
+                Node::Leaf(items) => return rank + leaf_index(items),
                 Node::Inner(inner) => {
-                    let at = inner.fences.partition_point(&left);
-                    passed += inner.children[..at].iter().map(|c| c.count).sum::<usize>();
+                    let at = inner.separators.partition_point(&left);
+                    rank += inner.children[..at].iter().map(|c| c.count).sum::<usize>();
                     node = &inner.children[at].node;
                 }
             }
@@ -227,7 +233,7 @@ impl Order {
         }
         // Their names are elsewhere: the memory of a leaf's comes while the first are read.
         slices.into_iter().flat_map(|slice: &[Item]| {
-            slice.iter().for_each(|item| item.member.ask());
+            slice.iter().for_each(|item| item.member.prefetch());
             slice
         })
     }
@@ -264,52 +270,58 @@ impl Node {
     }
 
     /// Bytes that the allocator gave for what the node has itself, its children's boxes with it.
-    fn own_bytes(&self) -> usize {
+    fn shallow_bytes(&self) -> usize {
         match self {
-            Node::Leaf(items) => places_bytes(items),
-            Node::Inner(inner) => inner.own_bytes(),
+            Node::Leaf(items) => vec_bytes(items),
+            Node::Inner(inner) => inner.shallow_bytes(),
         }
     }
 
     /// Puts an item in, and counts the bytes. Answers the right half and its fence when the node had to be
     /// split.
-    fn insert(&mut self, item: Item, bytes: &mut usize) -> Option<(Fence, Node)> {
+    fn insert(&mut self, item: Item, bytes: &mut usize) -> Option<(Separator, Node)> {
         match self {
             Node::Leaf(items) => {
-                *bytes -= places_bytes(items);
+                *bytes -= vec_bytes(items);
                 let split = insert_into(items, item);
-                *bytes += places_bytes(items);
-                *bytes += split.as_ref().map_or(0, |(_, right)| right.own_bytes());
+                *bytes += vec_bytes(items);
+                *bytes += split.as_ref().map_or(0, |(_, right)| right.shallow_bytes());
                 split
             }
             Node::Inner(inner) => {
                 let at = inner.child_of(item.score, item.member.name());
                 let child = &mut inner.children[at];
                 child.count += 1;
-                let (fence, right) = child.node.insert(item, bytes)?;
-                *bytes -= inner.own_bytes();
-                inner.adopt(at, fence, right);
+                let (separator, right) = child.node.insert(item, bytes)?;
+                *bytes -= inner.shallow_bytes();
+                inner.adopt(at, separator, right);
                 let split = (inner.children.len() > NODE_MAX).then(|| self.split());
-                *bytes += self.own_bytes();
-                *bytes += split.as_ref().map_or(0, |(_, right)| right.own_bytes());
+                *bytes += self.shallow_bytes();
+                *bytes += split.as_ref().map_or(0, |(_, right)| right.shallow_bytes());
                 split
             }
         }
     }
 
     /// Cuts the right half off.
-    fn split(&mut self) -> (Fence, Node) {
+    fn split(&mut self) -> (Separator, Node) {
         match self {
             Node::Leaf(items) => {
                 let right = items.split_off(items.len() / 2);
-                (Fence::new(&right[0]), Node::Leaf(right))
+                (Separator::new(&right[0]), Node::Leaf(right))
             }
             Node::Inner(inner) => {
                 let half = inner.children.len() / 2;
                 let children = inner.children.split_off(half);
-                let mut fences = inner.fences.split_off(half - 1);
-                let fence = fences.remove(0);
-                (fence, Node::Inner(Inner { fences, children }))
+                let mut separators = inner.separators.split_off(half - 1);
+                let separator = separators.remove(0);
+                (
+                    separator,
+                    Node::Inner(Inner {
+                        separators,
+                        children,
+                    }),
+                )
             }
         }
     }
@@ -318,14 +330,14 @@ impl Node {
     fn remove(&mut self, score: f64, member: &[u8], bytes: &mut usize) -> bool {
         match self {
             Node::Leaf(items) => {
-                let at = place_of(items, score, member);
+                let at = lower_bound(items, score, member);
                 let found = items.get(at);
-                let is_there =
+                let exists =
                     found.is_some_and(|item| item.score == score && item.member.name() == member);
-                if is_there {
+                if exists {
                     items.remove(at);
                 }
-                is_there
+                exists
             }
             Node::Inner(inner) => {
                 let at = inner.child_of(score, member);
@@ -333,7 +345,7 @@ impl Node {
                 let removed = child.node.remove(score, member, bytes);
                 child.count -= removed as usize;
                 if child.node.width() < NODE_MIN {
-                    inner.join(at, bytes);
+                    inner.rebalance(at, bytes);
                 }
                 removed
             }
@@ -346,12 +358,12 @@ impl Node {
             Node::Inner(inner) => {
                 let mut first = 0;
                 for child in &inner.children {
-                    let behind = first + child.count;
-                    if start < behind && first < end {
+                    let child_end = first + child.count;
+                    if start < child_end && first < end {
                         let from = start.saturating_sub(first);
                         child.node.slices(from, (end - first).min(child.count), out);
                     }
-                    first = behind;
+                    first = child_end;
                 }
             }
         }
@@ -360,8 +372,8 @@ impl Node {
 
 /// Puts an item into a leaf. Answers the right part and its fence when the leaf had to be split.
 #[inline]
-fn insert_into(items: &mut Vec<Item>, item: Item) -> Option<(Fence, Node)> {
-    let at = place_of(items, item.score, item.member.name());
+fn insert_into(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Node)> {
+    let at = lower_bound(items, item.score, item.member.name());
     if items.len() < NODE_MAX {
         put(items, at, item);
         return None;
@@ -377,34 +389,38 @@ fn insert_into(items: &mut Vec<Item>, item: Item) -> Option<(Fence, Node)> {
     } else {
         put(items, at, item);
     }
-    Some((Fence::new(&right[0]), Node::Leaf(right)))
+    Some((Separator::new(&right[0]), Node::Leaf(right)))
 }
 
 impl Inner {
-    fn own_bytes(&self) -> usize {
+    fn shallow_bytes(&self) -> usize {
         let boxes = self.children.len() * good_size(size_of::<Node>());
-        let members = self.fences.iter().map(Fence::heap_bytes).sum::<usize>();
-        boxes + members + places_bytes(&self.fences) + places_bytes(&self.children)
+        let members = self
+            .separators
+            .iter()
+            .map(Separator::heap_bytes)
+            .sum::<usize>();
+        boxes + members + vec_bytes(&self.separators) + vec_bytes(&self.children)
     }
 
     /// The child that has or would have (score, member). An equal fence leads right.
     #[inline]
     fn child_of(&self, score: f64, member: &[u8]) -> usize {
-        self.fences
-            .partition_point(|fence| !fence.is_above(score, member))
+        self.separators
+            .partition_point(|separator| !separator.is_above(score, member))
     }
 
     /// Takes in what was cut off the child at `at`.
-    fn adopt(&mut self, at: usize, fence: Fence, right: Node) {
+    fn adopt(&mut self, at: usize, separator: Separator, right: Node) {
         let right = Child::new(right);
         self.children[at].count -= right.count;
-        put(&mut self.fences, at, fence);
+        put(&mut self.separators, at, separator);
         put(&mut self.children, at + 1, right);
     }
 
     /// Joins the narrow child at `at` with a neighbour, and splits the two again where they are
     /// too much for one node. Counts the bytes.
-    fn join(&mut self, at: usize, bytes: &mut usize) {
+    fn rebalance(&mut self, at: usize, bytes: &mut usize) {
         let left = if at + 1 < self.children.len() {
             at
         } else {
@@ -415,27 +431,27 @@ impl Inner {
         }
         let own = |inner: &Inner, children: usize| {
             let children = &inner.children[left..left + children];
-            let theirs = children.iter().map(|child| child.node.own_bytes());
-            inner.own_bytes() + theirs.sum::<usize>()
+            let theirs = children.iter().map(|child| child.node.shallow_bytes());
+            inner.shallow_bytes() + theirs.sum::<usize>()
         };
         *bytes -= own(self, 2);
-        let fence = self.fences.remove(left);
+        let separator = self.separators.remove(left);
         let right = self.children.remove(left + 1);
         let child = &mut self.children[left];
         child.count += right.count;
         match (&mut *child.node, *right.node) {
             (Node::Leaf(items), Node::Leaf(more)) => append(items, more),
             (Node::Inner(inner), Node::Inner(more)) => {
-                inner.fences.push(fence);
-                append(&mut inner.fences, more.fences);
+                inner.separators.push(separator);
+                append(&mut inner.separators, more.separators);
                 append(&mut inner.children, more.children);
             }
             _ => unreachable!("all leaves lie at one depth"),
         }
         let mut children = 1;
         if child.node.width() > NODE_MAX {
-            let (fence, right) = child.node.split();
-            self.adopt(left, fence, right);
+            let (separator, right) = child.node.split();
+            self.adopt(left, separator, right);
             children = 2;
         }
         *bytes += own(self, children);

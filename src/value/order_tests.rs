@@ -22,7 +22,7 @@ impl Member {
         }
     }
 
-    fn is(&self, item: &Item) -> bool {
+    fn matches(&self, item: &Item) -> bool {
         item.score == self.score && item.member.name() == self.record.name()
     }
 }
@@ -35,10 +35,10 @@ fn check(node: &Node, root: bool) -> (usize, usize) {
             assert!(
                 items.is_sorted_by(|a, b| (a.score, a.member.name()) < (b.score, b.member.name()))
             );
-            (1, node.own_bytes())
+            (1, node.shallow_bytes())
         }
         Node::Inner(inner) => {
-            assert_eq!(inner.fences.len() + 1, inner.children.len());
+            assert_eq!(inner.separators.len() + 1, inner.children.len());
             let below = inner.children.iter().map(|child| {
                 assert_eq!(child.count, child.node.count());
                 check(&child.node, false)
@@ -46,13 +46,13 @@ fn check(node: &Node, root: bool) -> (usize, usize) {
             let below: Vec<(usize, usize)> = below.collect();
             assert!(below.iter().all(|(depth, _)| *depth == below[0].0));
             let bytes = below.iter().map(|(_, bytes)| bytes).sum::<usize>();
-            (below[0].0 + 1, bytes + node.own_bytes())
+            (below[0].0 + 1, bytes + node.shallow_bytes())
         }
     }
 }
 
 #[test]
-fn equals_a_sorted_vector() {
+fn tree_matches_a_sorted_vector_model() {
     let mut draw = 3u64;
     let mut below = |bound: usize| {
         draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -60,7 +60,7 @@ fn equals_a_sorted_vector() {
     };
     let mut order = Order::new();
     let mut model: Vec<Member> = Vec::new();
-    let place = |model: &[Member], score: f64, name: &str| {
+    let search = |model: &[Member], score: f64, name: &str| {
         model.binary_search_by(|other| {
             let by_score = other.score.total_cmp(&score);
             by_score.then_with(|| other.record.name().cmp(name.as_bytes()))
@@ -75,7 +75,7 @@ fn equals_a_sorted_vector() {
                 ""
             };
             let (score, name) = (below(50) as f64, format!("m{}{long}", below(20_000)));
-            if let Err(at) = place(&model, score, &name) {
+            if let Err(at) = search(&model, score, &name) {
                 model.insert(at, Member::new(score, &name));
                 order.insert(model[at].item());
             }
@@ -91,13 +91,18 @@ fn equals_a_sorted_vector() {
             assert_eq!(check(&order.root, true).1, order.heap_bytes());
             let (a, b) = (below(model.len() + 1), below(model.len() + 1));
             let (a, b) = (a.min(b), a.max(b));
-            let forth: Vec<_> = order.range(a, b).collect();
-            assert_eq!(forth.len(), b - a);
-            assert!(forth.iter().zip(&model[a..b]).all(|(item, m)| m.is(item)));
+            let forward: Vec<_> = order.range(a, b).collect();
+            assert_eq!(forward.len(), b - a);
+            assert!(
+                forward
+                    .iter()
+                    .zip(&model[a..b])
+                    .all(|(item, m)| m.matches(item))
+            );
             let back = order.range(a, b).rev();
             assert!(
                 back.zip(model[a..b].iter().rev())
-                    .all(|(item, m)| m.is(item))
+                    .all(|(item, m)| m.matches(item))
             );
             let middle = below(50) as f64;
             let below = model.partition_point(|member| member.score < middle);
@@ -113,7 +118,7 @@ fn equals_a_sorted_vector() {
 
 /// Scores that only grow, as of events in their order, fill the leaves.
 #[test]
-fn rising_scores_take_little_room() {
+fn ascending_scores_fill_the_leaves() {
     let members: Vec<_> = (0..20_000)
         .map(|n| Member::new(f64::from(n), "m"))
         .collect();
@@ -121,6 +126,6 @@ fn rising_scores_take_little_room() {
     members
         .iter()
         .for_each(|member| order.insert(member.item()));
-    let a_member = order.heap_bytes() / members.len();
-    assert!(a_member <= 24, "{a_member} bytes");
+    let bytes_per_member = order.heap_bytes() / members.len();
+    assert!(bytes_per_member <= 24, "{bytes_per_member} bytes");
 }

@@ -9,28 +9,28 @@ use super::Value;
 use super::field::{put_count, put_field};
 
 /// What counts as an element of a string.
-const PIECE_BYTES: usize = SAMPLE_BYTES / SAMPLE_ELEMENTS;
+const ELEMENT_BYTES: usize = SAMPLE_BYTES / SAMPLE_ELEMENTS;
 
 /// How many elements a stream's block counts as: one of 4 kB has as many bytes as so many pieces.
-const BLOCK_ELEMENTS: usize = 4096 / PIECE_BYTES;
+const BLOCK_ELEMENTS: usize = 4096 / ELEMENT_BYTES;
 
 impl Value {
-    /// Appends what stands for the value at this `turn`, any number. O(the part).
-    pub fn write_sample(&self, turn: u64, out: &mut Vec<u8>) {
+    /// Appends what stands for the value at this `round`, any number. O(the part).
+    pub fn write_sample(&self, round: u64, out: &mut Vec<u8>) {
         let len = match self {
-            Value::String(text) => text.len().div_ceil(PIECE_BYTES),
+            Value::String(text) => text.len().div_ceil(ELEMENT_BYTES),
             Value::List(list) => list.len(),
             Value::Set(set) => set.len(),
             Value::Hash(hash) => hash.len(),
             Value::SortedSet(set) => set.len(),
             Value::Stream(stream) => stream.blocks() * BLOCK_ELEMENTS + stream.group_parts(),
-            Value::Custom(own) => return own.write_sample(out),
+            Value::Custom(custom) => return custom.write_sample(out),
         };
         if len <= SAMPLE_ELEMENTS {
             return self.write_image(out);
         }
         let parts = (len.div_ceil(SAMPLE_ELEMENTS)) as u64;
-        let start = (turn % parts) as usize * SAMPLE_ELEMENTS;
+        let start = (round % parts) as usize * SAMPLE_ELEMENTS;
         let part = start..(start + SAMPLE_ELEMENTS).min(len);
         out.extend_from_slice(self.type_name().as_bytes());
         put_count(len, out);
@@ -38,8 +38,8 @@ impl Value {
             Value::String(text) => {
                 put_count(text.len(), out);
                 let bytes = text.bytes().unwrap_or_default();
-                let end = (part.end * PIECE_BYTES).min(bytes.len());
-                out.extend_from_slice(&bytes[part.start * PIECE_BYTES..end]);
+                let end = (part.end * ELEMENT_BYTES).min(bytes.len());
+                out.extend_from_slice(&bytes[part.start * ELEMENT_BYTES..end]);
             }
             Value::List(list) => {
                 let elements = list.range(part.start, part.end);
@@ -122,16 +122,16 @@ mod tests {
 
     /// Wherever two replicas differ, some turn shows it, and no turn takes long.
     #[test]
-    fn every_part_comes_to_its_turn() {
-        let sample = |value: &Value, turn| {
+    fn any_difference_is_detected_in_some_round() {
+        let sample = |value: &Value, round| {
             let mut out = Vec::new();
-            value.write_sample(turn, &mut out);
+            value.write_sample(round, &mut out);
             out
         };
         for odd in [0, SAMPLE_ELEMENTS, LEN - 1] {
             for (one, other) in values(odd).iter().zip(&values(LEN / 2)) {
-                let turns = 0..22;
-                let differ = turns.filter(|turn| sample(one, *turn) != sample(other, *turn));
+                let rounds = 0..22;
+                let differ = rounds.filter(|round| sample(one, *round) != sample(other, *round));
                 let differ = differ.count();
                 assert!((1..22).contains(&differ), "{} {odd}", one.type_name());
                 assert!(sample(one, 3).len() <= 3 * SAMPLE_BYTES);

@@ -1,6 +1,6 @@
 //! Sets.
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::resp::parse_int;
 use crate::rt::discard;
 
@@ -24,31 +24,31 @@ pub struct Set(Thin<Large>);
 #[derive(Debug, Clone)]
 struct Large {
     members: Members<false>,
-    naming: Naming,
+    encoding: SetEncoding,
 }
 
 /// The name that Redis would have for the representation. It only ever goes down this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Naming {
+enum SetEncoding {
     Intset,
     Listpack,
     Hashtable,
 }
 
-impl Naming {
-    fn of(byte: u8) -> Option<Naming> {
+impl SetEncoding {
+    fn of(byte: u8) -> Option<SetEncoding> {
         match byte {
-            0 => Some(Naming::Intset),
-            1 => Some(Naming::Listpack),
-            2 => Some(Naming::Hashtable),
+            0 => Some(SetEncoding::Intset),
+            1 => Some(SetEncoding::Listpack),
+            2 => Some(SetEncoding::Hashtable),
             _ => None,
         }
     }
 }
 
-/// The bits of a block's flags that say its [`Naming`]. Those above are the width of its integers, or 0
+/// The bits of a block's flags that say its [`SetEncoding`]. Those above are the width of its integers, or 0
 /// where it holds names.
-const NAMING: u8 = 3;
+const ENCODING_MASK: u8 = 3;
 const WIDTH_SHIFT: u32 = 4;
 
 #[inline]
@@ -65,28 +65,28 @@ fn width(block: &Block) -> Option<Width> {
 #[inline]
 fn set_width(block: &mut Block, width: Option<Width>) {
     let width = width.map_or(0, |width| width as u8);
-    block.set_flags(block.flags() & NAMING | width << WIDTH_SHIFT);
+    block.set_flags(block.flags() & ENCODING_MASK | width << WIDTH_SHIFT);
 }
 
 impl Default for Set {
     fn default() -> Self {
-        Set::new(Naming::Intset)
+        Set::new(SetEncoding::Intset)
     }
 }
 
 impl Set {
-    fn new(naming: Naming) -> Self {
-        let mut block = Block::new(naming as u8);
+    fn new(encoding: SetEncoding) -> Self {
+        let mut block = Block::new(encoding as u8);
         set_width(&mut block, Some(Width::One));
         Set(Thin::packed(block))
     }
 
     /// An empty set for `count` members, of which this is the first: Redis chooses by that.
-    pub fn expecting(count: usize, first: &[u8], limits: &EncodingLimits) -> Self {
+    pub fn with_size_hint(count: usize, first: &[u8], limits: &EncodingLimits) -> Self {
         Set::new(match count {
-            _ if count <= limits.set_numbers && parse_int(first).is_some() => Naming::Intset,
-            _ if count <= limits.set_members => Naming::Listpack,
-            _ => Naming::Hashtable,
+            _ if count <= limits.set_numbers && parse_int(first).is_some() => SetEncoding::Intset,
+            _ if count <= limits.set_members => SetEncoding::Listpack,
+            _ => SetEncoding::Hashtable,
         })
     }
 
@@ -117,7 +117,7 @@ impl Set {
 
     /// Whether it has a member of another set. O(1).
     #[inline]
-    pub fn holds(&self, member: Member<'_>) -> bool {
+    pub fn contains_member(&self, member: Member<'_>) -> bool {
         if let (Member::Int(number), View::Packed(block)) = (member, self.0.view())
             && let Some(width) = width(block)
         {
@@ -134,8 +134,8 @@ impl Set {
             ViewMut::Large(large) => Ok(large.members.insert(member, b"")),
         };
         let is_new = is_new.unwrap_or_else(|Full| self.enlarge(member));
-        if is_new && self.naming() != Naming::Hashtable {
-            self.rename(member, limits);
+        if is_new && self.reported_encoding() != SetEncoding::Hashtable {
+            self.update_encoding(member, limits);
         }
         is_new
     }
@@ -211,8 +211,8 @@ impl Set {
 
     /// One step of a scan: the next cursor (0: through) and the members visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Member<'_>>) {
-        let count = match self.naming() {
-            Naming::Hashtable => count,
+        let count = match self.reported_encoding() {
+            SetEncoding::Hashtable => count,
             _ => self.len(),
         };
         let (next, indexes) = scan_step(self.len(), cursor, count);
@@ -220,30 +220,34 @@ impl Set {
     }
 
     #[inline]
-    fn naming(&self) -> Naming {
+    fn reported_encoding(&self) -> SetEncoding {
         match self.0.view() {
-            View::Packed(block) => Naming::of(block.flags() & NAMING).unwrap_or(Naming::Hashtable),
-            View::Large(large) => large.naming,
+            View::Packed(block) => {
+                SetEncoding::of(block.flags() & ENCODING_MASK).unwrap_or(SetEncoding::Hashtable)
+            }
+            View::Large(large) => large.encoding,
         }
     }
 
-    fn set_naming(&mut self, naming: Naming) {
+    fn set_encoding(&mut self, encoding: SetEncoding) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(block.flags() & !NAMING | naming as u8),
-            ViewMut::Large(large) => large.naming = naming,
+            ViewMut::Packed(block) => {
+                block.set_flags(block.flags() & !ENCODING_MASK | encoding as u8)
+            }
+            ViewMut::Large(large) => large.encoding = encoding,
         }
     }
 
     pub(super) fn encoding(&self) -> &'static str {
-        match self.naming() {
-            Naming::Intset => "intset",
-            Naming::Listpack => "listpack",
-            Naming::Hashtable => "hashtable",
+        match self.reported_encoding() {
+            SetEncoding::Intset => "intset",
+            SetEncoding::Listpack => "listpack",
+            SetEncoding::Hashtable => "hashtable",
         }
     }
 
     pub(super) fn write_image(&self, out: &mut Vec<u8>) {
-        out.push(self.naming() as u8);
+        out.push(self.reported_encoding() as u8);
         put_count(self.len(), out);
         let mut digits = itoa::Buffer::new();
         for member in self.iter() {
@@ -252,43 +256,44 @@ impl Set {
     }
 
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Set, ImageError> {
-        let naming = Naming::of(reader.byte()?).ok_or(ImageError("unknown naming of a set"))?;
+        let encoding =
+            SetEncoding::of(reader.byte()?).ok_or(ImageError("unknown naming of a set"))?;
         let mut set = Set::default();
         for _ in 0..reader.u32()? {
             set.insert(reader.field()?, &EncodingLimits::NONE);
         }
-        set.set_naming(naming);
+        set.set_encoding(encoding);
         Ok(set)
     }
 
     #[inline]
-    fn rename(&mut self, added: &[u8], limits: &EncodingLimits) {
-        let (naming, len) = (self.naming(), self.len());
-        let renamed = if naming == Naming::Intset && parse_int(added).is_some() {
+    fn update_encoding(&mut self, added: &[u8], limits: &EncodingLimits) {
+        let (encoding, len) = (self.reported_encoding(), self.len());
+        let next = if encoding == SetEncoding::Intset && parse_int(added).is_some() {
             match len > limits.set_numbers {
-                true => Naming::Hashtable,
-                false => Naming::Intset,
+                true => SetEncoding::Hashtable,
+                false => SetEncoding::Intset,
             }
         } else if len > limits.set_members || added.len() > limits.set_bytes {
-            Naming::Hashtable
+            SetEncoding::Hashtable
         } else {
-            Naming::Listpack
+            SetEncoding::Listpack
         };
-        if renamed != naming {
-            self.set_naming(renamed);
+        if next != encoding {
+            self.set_encoding(next);
         }
     }
 
     /// Takes the large form, and adds a member. Answers whether it is new.
     #[cold]
     fn enlarge(&mut self, member: &[u8]) -> bool {
-        let naming = self.naming();
+        let encoding = self.reported_encoding();
         let (mut members, mut digits) = (Members::new(), itoa::Buffer::new());
         for member in self.iter() {
             members.insert(member.bytes(&mut digits), b"");
         }
         let is_new = members.insert(member, b"");
-        self.0 = Thin::large(Large { members, naming });
+        self.0 = Thin::large(Large { members, encoding });
         is_new
     }
 
@@ -302,7 +307,7 @@ impl Set {
 
     #[cold]
     fn repack_now(&mut self) {
-        let mut set = Set::new(self.naming());
+        let mut set = Set::new(self.reported_encoding());
         let mut digits = itoa::Buffer::new();
         for member in self.iter() {
             let ViewMut::Packed(block) = set.0.view_mut() else {
@@ -342,12 +347,12 @@ fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, Full> {
             }
             return Ok(true);
         }
-        turn_to_names(block, width)?;
+        convert_to_strings(block, width)?;
     }
     records::insert::<false>(block, member, b"")
 }
 
-fn turn_to_names(block: &mut Block, width: Width) -> Result<(), Full> {
+fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), Full> {
     let mut names = Block::new(block.flags());
     let mut digits = itoa::Buffer::new();
     for number in (0..block.count()).filter_map(|index| integers::at(block, width, index)) {
@@ -366,15 +371,15 @@ fn turn_to_names(block: &mut Block, width: Width) -> Result<(), Full> {
 impl Drop for Large {
     /// A large one is freed on another thread.
     fn drop(&mut self) {
-        if self.members.len() > FREED_HERE_MAX {
+        if self.members.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::replace(&mut self.members, Members::new()));
         }
     }
 }
 
 impl Kind for Set {
-    fn settle(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.settle(is_sparse);
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
     }
 
     fn into_value(self) -> Value {
@@ -402,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_redis() {
+    fn encodings_match_redis() {
         let limits = EncodingLimits::default();
         let numbers: Vec<String> = (0..513).map(|number| number.to_string()).collect();
         let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
@@ -414,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_set_is_named_by_what_is_to_come() {
+    fn initial_set_encoding_follows_the_size_hint() {
         let limits = EncodingLimits {
             set_numbers: 2,
             set_members: 3,
@@ -426,7 +431,7 @@ mod tests {
             (4, "1", "hashtable"),
             (2, "a", "listpack"),
         ] {
-            let set = Set::expecting(count, first.as_bytes(), &limits);
+            let set = Set::with_size_hint(count, first.as_bytes(), &limits);
             assert_eq!(set.encoding(), expected, "{count} {first}");
         }
     }
@@ -443,9 +448,9 @@ mod tests {
         }
         let mut image = Vec::new();
         set.write_image(&mut image);
-        let back = Set::read_image(&mut ImageReader::new(&image)).unwrap();
-        assert!(set.iter().eq(back.iter()));
-        assert_eq!(back.encoding(), set.encoding());
+        let restored = Set::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(set.iter().eq(restored.iter()));
+        assert_eq!(restored.encoding(), set.encoding());
         assert!(
             (0..image.len())
                 .all(|cut| { Set::read_image(&mut ImageReader::new(&image[..cut])).is_err() })

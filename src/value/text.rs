@@ -73,10 +73,10 @@ impl Text {
         let before = self.heap_bytes();
         if let Form::Shared(old) = &mut self.0
             && old.len() == bytes.len()
-            && let Ok(mut own) = std::mem::take(&mut **old).try_into_mut()
+            && let Ok(mut unique) = std::mem::take(&mut **old).try_into_mut()
         {
-            own.copy_from_slice(bytes);
-            **old = own.freeze();
+            unique.copy_from_slice(bytes);
+            **old = unique.freeze();
             return 0;
         }
         *self = Text::value(bytes);
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_keeps_the_bytes_that_it_refers_to() {
+    fn a_write_does_not_change_bytes_shared_with_a_reply() {
         let [a, b, c] = [b'a', b'b', b'c'].map(|byte| vec![byte; SHARED_BYTES_MIN]);
         let mut text = Text::value(&a);
         let sent = text.shared().unwrap().clone();

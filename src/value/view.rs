@@ -127,7 +127,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(_) => "hash",
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
-            ValueRef::Custom(own) => own.name(),
+            ValueRef::Custom(custom) => custom.name(),
         }
     }
 
@@ -179,7 +179,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.clone().into_value(),
             ValueRef::SortedSet(set) => set.clone().into_value(),
             ValueRef::Stream(stream) => stream.clone().into_value(),
-            ValueRef::Custom(own) => own.clone().into_value(),
+            ValueRef::Custom(custom) => custom.clone().into_value(),
         }
     }
 }

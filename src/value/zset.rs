@@ -1,6 +1,6 @@
 //! Sorted sets: members with scores, in the order of score and then bytes.
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
@@ -289,7 +289,7 @@ impl Large {
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let order = &mut self.order;
         // First where it is only pointed to.
-        let record = self.scores.remove_behind(member, |record| {
+        let record = self.scores.remove_with(member, |record| {
             order.remove(score_of(record), member);
         });
         record.as_ref().map(score_of)
@@ -323,7 +323,7 @@ impl Clone for Large {
 impl Drop for Large {
     /// A large one is freed on another thread.
     fn drop(&mut self) {
-        if self.scores.len() > FREED_HERE_MAX {
+        if self.scores.len() > INLINE_FREE_ELEMENTS_MAX {
             let scores = std::mem::replace(&mut self.scores, Members::new());
             discard((std::mem::replace(&mut self.order, Order::new()), scores));
         }
@@ -331,8 +331,8 @@ impl Drop for Large {
 }
 
 impl Kind for SortedSet {
-    fn settle(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.settle(is_sparse);
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
     }
 
     fn into_value(self) -> Value {

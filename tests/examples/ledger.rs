@@ -19,12 +19,12 @@ use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 use quorate::{Node, Reply, State};
 use serde::{Deserialize, Serialize};
 
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+type AppResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 const ACCOUNTS: usize = 5;
-const OPENING: i64 = 100;
+const OPENING_BALANCE: i64 = 100;
 
-fn main() -> Outcome<()> {
+fn main() -> AppResult<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match &args[..] {
         [number, folder, addresses @ ..] => member(number.parse()?, Path::new(folder), addresses),
@@ -50,8 +50,8 @@ fn register() -> Result<(), quorate::Error> {
         let [_, from, to, journal, amount] = args else {
             unreachable!("it has four arguments");
         };
-        let left = replica.execute([&b"DECRBY"[..], from, amount])?;
-        if left.as_int() < Some(0) {
+        let balance = replica.execute([&b"DECRBY"[..], from, amount])?;
+        if balance.as_int() < Some(0) {
             replica.execute([&b"INCRBY"[..], from, amount])?;
             return Err(quorate::Error::Command("POOR there is not enough".into()));
         }
@@ -88,7 +88,7 @@ fn accounts() -> Vec<String> {
 }
 
 /// One process: carries out each line that it reads, and says what came of it.
-fn member(number: usize, folder: &Path, addresses: &[String]) -> Outcome<()> {
+fn member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
     register()?;
     let node = Node::builder()
         .dir(folder.join(number.to_string()))
@@ -98,7 +98,7 @@ fn member(number: usize, folder: &Path, addresses: &[String]) -> Outcome<()> {
         .start()?;
     node.ready().wait()?;
     // Whoever is first opens the accounts, all of them at once.
-    let opening = OPENING.to_string();
+    let opening = OPENING_BALANCE.to_string();
     let open = accounts()
         .into_iter()
         .flat_map(|name| [name, opening.clone()]);
@@ -131,11 +131,11 @@ fn member(number: usize, folder: &Path, addresses: &[String]) -> Outcome<()> {
 /// A process as the bank sees it.
 struct Member {
     process: Child,
-    says: BufReader<std::process::ChildStdout>,
+    stdout: BufReader<std::process::ChildStdout>,
 }
 
 impl Member {
-    fn start(number: usize, folder: &Path, addresses: &[String]) -> Outcome<Member> {
+    fn start(number: usize, folder: &Path, addresses: &[String]) -> AppResult<Member> {
         let mut process = Command::new(std::env::current_exe()?)
             .arg(number.to_string())
             .arg(folder)
@@ -143,22 +143,22 @@ impl Member {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let says = BufReader::new(process.stdout.take().ok_or("no output")?);
-        let mut member = Member { process, says };
-        match &member.hear()?[..] {
+        let stdout = BufReader::new(process.stdout.take().ok_or("no output")?);
+        let mut member = Member { process, stdout };
+        match &member.receive()?[..] {
             "ready" => Ok(member),
             other => Err(format!("process {number} says '{other}'").into()),
         }
     }
 
-    fn ask(&mut self, line: &str) -> Outcome<()> {
-        let asks = self.process.stdin.as_mut().ok_or("no input")?;
-        Ok(asks.write_all(format!("{line}\n").as_bytes())?)
+    fn send(&mut self, line: &str) -> AppResult<()> {
+        let input = self.process.stdin.as_mut().ok_or("no input")?;
+        Ok(input.write_all(format!("{line}\n").as_bytes())?)
     }
 
-    fn hear(&mut self) -> Outcome<String> {
+    fn receive(&mut self) -> AppResult<String> {
         let mut line = String::new();
-        self.says.read_line(&mut line)?;
+        self.stdout.read_line(&mut line)?;
         Ok(line.trim().into())
     }
 }
@@ -173,17 +173,17 @@ impl Drop for Member {
 
 /// What was asked for, and what came of it.
 #[derive(Debug, Clone)]
-enum Act {
+enum LedgerOp {
     /// From, to, amount; its number in the journal, or why there is none.
-    Transfer(usize, usize, i64, Told),
+    Transfer(usize, usize, i64, TransferResult),
     /// The last number, and all balances.
-    Look(Vec<i64>),
+    Read(Vec<i64>),
 }
 
 #[derive(Debug, Clone)]
-enum Told {
-    Number(i64),
-    Poor,
+enum TransferResult {
+    Done(i64),
+    InsufficientFunds,
     Unknown,
 }
 
@@ -192,91 +192,95 @@ enum Told {
 struct Ledger;
 
 impl Model for Ledger {
-    /// As [`Act::Look`] tells it.
+    /// As [`LedgerOp::Read`] tells it.
     type State = Vec<i64>;
-    type Op = Act;
+    type Op = LedgerOp;
     type Metadata = ();
 
     fn init() -> Vec<i64> {
-        std::iter::once(0).chain([OPENING; ACCOUNTS]).collect()
+        std::iter::once(0)
+            .chain([OPENING_BALANCE; ACCOUNTS])
+            .collect()
     }
 
-    fn step(state: &Vec<i64>, act: &Act) -> (bool, Vec<i64>) {
-        let (from, to, amount, told) = match act {
-            Act::Look(seen) => return (seen == state, state.clone()),
-            Act::Transfer(from, to, amount, told) => (from + 1, to + 1, *amount, told),
+    fn step(state: &Vec<i64>, op: &LedgerOp) -> (bool, Vec<i64>) {
+        let (from, to, amount, result) = match op {
+            LedgerOp::Read(seen) => return (seen == state, state.clone()),
+            LedgerOp::Transfer(from, to, amount, result) => (from + 1, to + 1, *amount, result),
         };
         let mut next = state.clone();
-        let is_rich = state[from] >= amount;
-        if is_rich {
+        let has_funds = state[from] >= amount;
+        if has_funds {
             next[0] += 1;
             next[from] -= amount;
             next[to] += amount;
         }
-        let fits = match told {
-            Told::Number(number) => is_rich && *number == next[0],
-            Told::Poor => !is_rich,
-            Told::Unknown => true,
+        let is_legal = match result {
+            TransferResult::Done(number) => has_funds && *number == next[0],
+            TransferResult::InsufficientFunds => !has_funds,
+            TransferResult::Unknown => true,
         };
-        (fits, next)
+        (is_legal, next)
     }
 }
 
 /// How often each process is killed, and what it does before.
 const KILLS: usize = 2;
-const ACTS: usize = 40;
+const OPS_PER_KILL: usize = 40;
 
 /// Works with one process, and kills it now and then. Answers what happened when, and the process: the others need it
 /// for their quorum.
 fn work(
     number: usize,
-    start: &dyn Fn() -> Outcome<Member>,
-    begun: Instant,
+    start: &dyn Fn() -> AppResult<Member>,
+    started: Instant,
     one_at_a_time: &Mutex<()>,
-) -> Outcome<(Vec<Operation<Ledger>>, Member)> {
+) -> AppResult<(Vec<Operation<Ledger>>, Member)> {
     let (mut member, mut done) = (start()?, Vec::new());
-    let look = format!("BALANCES journal {}", accounts().join(" "));
+    let read = format!("BALANCES journal {}", accounts().join(" "));
     let mut random = number as u64 + 1;
-    let mut draw = |bound: usize| {
+    let mut below = |bound: usize| {
         random = random
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
         (random >> 33) as usize % bound
     };
-    for act in 1..=(KILLS + 1) * ACTS {
-        let (from, to, amount) = (draw(ACCOUNTS), draw(ACCOUNTS), draw(60) as i64);
-        let is_look = draw(4) == 0 || act == (KILLS + 1) * ACTS;
+    for step in 1..=(KILLS + 1) * OPS_PER_KILL {
+        let (from, to, amount) = (below(ACCOUNTS), below(ACCOUNTS), below(60) as i64);
+        let is_read = below(4) == 0 || step == (KILLS + 1) * OPS_PER_KILL;
         let transfer = format!("TRANSFER account:{from} account:{to} journal {amount}");
-        let call_time = begun.elapsed().as_nanos() as i64;
-        member.ask(if is_look { &look } else { &transfer })?;
-        let told = match act % ACTS {
-            0 if act < KILLS * ACTS + 1 => {
-                let _alone = one_at_a_time
+        let call_time = started.elapsed().as_nanos() as i64;
+        member.send(if is_read { &read } else { &transfer })?;
+        let result = match step % OPS_PER_KILL {
+            0 if step < KILLS * OPS_PER_KILL + 1 => {
+                let _guard = one_at_a_time
                     .lock()
                     .map_err(|_| "another thread panicked")?;
                 drop(member);
                 member = start()?;
                 "unknown".into()
             }
-            _ => member.hear()?,
+            _ => member.receive()?,
         };
-        let mut return_time = begun.elapsed().as_nanos() as i64;
-        let numbers = told
+        let mut return_time = started.elapsed().as_nanos() as i64;
+        let numbers = result
             .split(' ')
             .skip(1)
             .map(str::parse)
             .collect::<Result<Vec<i64>, _>>()?;
-        let op = match told.split(' ').next() {
-            Some("done") if is_look => Act::Look(numbers),
-            Some("done") => Act::Transfer(from, to, amount, Told::Number(numbers[0])),
-            Some("refused") => Act::Transfer(from, to, amount, Told::Poor),
-            Some("unknown") if !is_look => {
+        let op = match result.split(' ').next() {
+            Some("done") if is_read => LedgerOp::Read(numbers),
+            Some("done") => LedgerOp::Transfer(from, to, amount, TransferResult::Done(numbers[0])),
+            Some("refused") => {
+                LedgerOp::Transfer(from, to, amount, TransferResult::InsufficientFunds)
+            }
+            Some("unknown") if !is_read => {
                 // It may still happen.
                 return_time = i64::MAX;
-                Act::Transfer(from, to, amount, Told::Unknown)
+                LedgerOp::Transfer(from, to, amount, TransferResult::Unknown)
             }
             Some("nothing" | "unknown") => continue,
-            _ => return Err(format!("process {number} says '{told}'").into()),
+            _ => return Err(format!("process {number} says '{result}'").into()),
         };
         done.push(Operation {
             client_id: Some(number as u32),
@@ -289,32 +293,32 @@ fn work(
     Ok((done, member))
 }
 
-fn bank() -> Outcome<()> {
+fn bank() -> AppResult<()> {
     let folder = std::env::temp_dir().join(format!("ledger-{}", std::process::id()));
-    let held: Vec<TcpListener> = (0..6)
+    let listeners: Vec<TcpListener> = (0..6)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect::<Result<_, _>>()?;
-    let ports: Vec<u16> = held
+    let ports: Vec<u16> = listeners
         .iter()
         .map(|one| one.local_addr().map(|at| at.port()))
         .collect::<Result<_, _>>()?;
-    drop(held);
+    drop(listeners);
     let addresses: Vec<String> = ports
         .chunks(2)
         .map(|each| format!("127.0.0.1:{}@{}", each[0], each[1]))
         .collect();
-    let (begun, one_at_a_time) = (Instant::now(), Mutex::new(()));
-    let ended = std::thread::scope(|scope| {
+    let (started, one_at_a_time) = (Instant::now(), Mutex::new(()));
+    let results = std::thread::scope(|scope| {
         let (folder, addresses, one_at_a_time) = (&folder, &addresses, &one_at_a_time);
         let work = |number| {
             let start = move || Member::start(number, folder, addresses);
-            scope.spawn(move || work(number, &start, begun, one_at_a_time))
+            scope.spawn(move || work(number, &start, started, one_at_a_time))
         };
         let running = [0, 1, 2].map(work);
         let done = running.map(|one| one.join().map_err(|_| "a thread panicked")?);
-        done.into_iter().collect::<Outcome<Vec<_>>>()
+        done.into_iter().collect::<AppResult<Vec<_>>>()
     })?;
-    let (history, members): (Vec<_>, Vec<_>) = ended.into_iter().unzip();
+    let (history, members): (Vec<_>, Vec<_>) = results.into_iter().unzip();
     drop(members);
     let mut history = history.concat();
     std::fs::remove_dir_all(folder)?;
@@ -326,17 +330,20 @@ fn bank() -> Outcome<()> {
     );
     assert_eq!(check(&history), CheckResult::Ok);
 
-    let looks = history.iter_mut().filter_map(|one| match &mut one.op {
-        Act::Look(seen) => Some(seen),
-        Act::Transfer(..) => None,
+    let reads = history.iter_mut().filter_map(|one| match &mut one.op {
+        LedgerOp::Read(seen) => Some(seen),
+        LedgerOp::Transfer(..) => None,
     });
-    let mut looks: Vec<&mut Vec<i64>> = looks.collect();
-    for seen in &looks {
-        assert_eq!(seen[1..].iter().sum::<i64>(), OPENING * ACCOUNTS as i64);
+    let mut reads: Vec<&mut Vec<i64>> = reads.collect();
+    for seen in &reads {
+        assert_eq!(
+            seen[1..].iter().sum::<i64>(),
+            OPENING_BALANCE * ACCOUNTS as i64
+        );
     }
-    println!("{} times nobody missed a cent", looks.len());
+    println!("{} times nobody missed a cent", reads.len());
     // Whoever does is noticed.
-    looks[0][1] -= 1;
+    reads[0][1] -= 1;
     assert_eq!(check(&history), CheckResult::Illegal);
     Ok(())
 }

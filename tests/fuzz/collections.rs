@@ -15,27 +15,27 @@ const RUN_MAX: usize = 400;
 #[derive(Default)]
 struct Model {
     members: Vec<(Vec<u8>, Vec<u8>)>,
-    places: HashMap<Vec<u8>, usize>,
+    positions: HashMap<Vec<u8>, usize>,
 }
 
 impl Model {
     fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
-        if let Some(place) = self.places.get(name) {
-            self.members[*place].1 = value.to_vec();
+        if let Some(slot) = self.positions.get(name) {
+            self.members[*slot].1 = value.to_vec();
             return false;
         }
-        self.places.insert(name.to_vec(), self.members.len());
+        self.positions.insert(name.to_vec(), self.members.len());
         self.members.push((name.to_vec(), value.to_vec()));
         true
     }
 
     fn remove(&mut self, name: &[u8]) -> bool {
-        let Some(place) = self.places.remove(name) else {
+        let Some(slot) = self.positions.remove(name) else {
             return false;
         };
-        self.members.swap_remove(place);
-        if let Some((moved, _)) = self.members.get(place) {
-            self.places.insert(moved.clone(), place);
+        self.members.swap_remove(slot);
+        if let Some((moved, _)) = self.members.get(slot) {
+            self.positions.insert(moved.clone(), slot);
         }
         true
     }
@@ -170,30 +170,30 @@ pub fn check(data: &[u8]) {
         return;
     };
     match kind % 4 {
-        0 => members::<Hash>(*kind, steps),
-        1 => members::<Set>(*kind, steps),
-        2 => members::<SortedSet>(*kind, steps),
-        _ => elements(steps),
+        0 => check_members::<Hash>(*kind, steps),
+        1 => check_members::<Set>(*kind, steps),
+        2 => check_members::<SortedSet>(*kind, steps),
+        _ => check_list(steps),
     }
 }
 
-fn restored<K: Kind + Clone + 'static>(collection: &K) -> K {
+fn round_trip<K: Kind + Clone + 'static>(collection: &K) -> K {
     let mut image = Vec::new();
     let value = collection.clone().into_value();
     value.write_image(&mut image);
-    let back = Value::read_image(&mut ImageReader::new(&image)).unwrap();
-    assert_eq!(back.view().encoding(), value.view().encoding());
-    let back: &dyn std::any::Any = match &back {
+    let decoded = Value::read_image(&mut ImageReader::new(&image)).unwrap();
+    assert_eq!(decoded.view().encoding(), value.view().encoding());
+    let decoded: &dyn std::any::Any = match &decoded {
         Value::List(list) => list,
         Value::Set(set) => set,
         Value::Hash(hash) => hash,
         Value::SortedSet(set) => set,
         other => other,
     };
-    back.downcast_ref::<K>().unwrap().clone()
+    decoded.downcast_ref::<K>().unwrap().clone()
 }
 
-fn members<S: Subject>(kind: u8, steps: &[u8]) {
+fn check_members<S: Subject>(kind: u8, steps: &[u8]) {
     let (mut live, mut replica, mut model) = (S::default(), S::default(), Model::default());
     for [action, low, high, length] in steps.as_chunks::<4>().0 {
         let start = usize::from(*low) + usize::from(*high) % 8 * 256;
@@ -206,9 +206,9 @@ fn members<S: Subject>(kind: u8, steps: &[u8]) {
             let name = name(kind / 4, number);
             let value = vec![*length; usize::from(*length) % 70];
             if removes {
-                let was_there = model.remove(&name);
-                assert_eq!(live.remove(&name), was_there);
-                assert_eq!(replica.remove(&name), was_there);
+                let existed = model.remove(&name);
+                assert_eq!(live.remove(&name), existed);
+                assert_eq!(replica.remove(&name), existed);
             } else {
                 let is_new = model.insert(&name, &value);
                 assert_eq!(live.put(&name, &value), is_new);
@@ -217,7 +217,7 @@ fn members<S: Subject>(kind: u8, steps: &[u8]) {
             }
         }
         if action / 64 == 0 {
-            replica = restored(&live);
+            replica = round_trip(&live);
         }
     }
     let found = live.members();
@@ -230,11 +230,11 @@ fn members<S: Subject>(kind: u8, steps: &[u8]) {
     replica.check(&model);
 }
 
-fn elements(steps: &[u8]) {
+fn check_list(steps: &[u8]) {
     let (mut list, mut model) = (List::default(), Vec::<Vec<u8>>::new());
     for [action, low, high, length] in steps.as_chunks::<4>().0 {
-        let drawn = usize::from(*low) + usize::from(*high) * 256;
-        let index = drawn % (model.len() + 1);
+        let random = usize::from(*low) + usize::from(*high) * 256;
+        let index = random % (model.len() + 1);
         let element = vec![b'a' + low % 3; usize::from(*length) * usize::from(*length) / 64];
         match action % 16 {
             0..3 => {
@@ -254,7 +254,7 @@ fn elements(steps: &[u8]) {
                 model
                     .get_mut(index)
                     .into_iter()
-                    .for_each(|place| place.clone_from(&element));
+                    .for_each(|slot| slot.clone_from(&element));
             }
             10 => {
                 let popped = list.pop_back().map(|text| text.as_bytes().into_owned());
@@ -271,10 +271,10 @@ fn elements(steps: &[u8]) {
             }
             13 => {
                 let element = model.get(index).cloned().unwrap_or_default();
-                let places = model.iter().filter(|other| **other == element).count();
+                let matches = model.iter().filter(|other| **other == element).count();
                 assert_eq!(
                     list.remove_equal(&element, usize::MAX, *length > 99),
-                    places
+                    matches
                 );
                 model.retain(|other| *other != element);
             }
@@ -285,13 +285,13 @@ fn elements(steps: &[u8]) {
                 }
             }
         }
-        list.settle(&EncodingLimits::default());
+        list.update_encoding(&EncodingLimits::default());
         assert_eq!(list.len(), model.len());
         assert_eq!(list.get(index), model.get(index).map(Vec::as_slice));
     }
     let elements = || model.iter().map(Vec::as_slice);
     assert!(list.iter().eq(elements()) && list.iter().rev().eq(elements().rev()));
-    assert!(restored(&list).iter().eq(elements()));
+    assert!(round_trip(&list).iter().eq(elements()));
     let half = model.len() / 2;
     assert!(list.range(half, half + 9).eq(elements().skip(half).take(9)));
 }

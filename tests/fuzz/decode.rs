@@ -8,27 +8,27 @@ use quorate::resp::{Args, Decoded, Decoder};
 
 /// What a byte stream meant.
 #[derive(Debug, PartialEq, Eq)]
-struct Meaning {
+struct DecodedStream {
     requests: Vec<Vec<Vec<u8>>>,
     error: Option<String>,
 }
 
-/// Decodes `bytes` whole and in pieces. `cut` says how they are cut.
+/// Decodes `bytes` whole and in pieces. `split` says how they are cut.
 ///
 /// # Panics
 /// When one of the properties above does not hold.
-pub fn check(cut: u8, bytes: &[u8]) {
+pub fn check(split: u8, bytes: &[u8]) {
     let whole = decode(bytes, bytes.len().max(1));
-    let pieces = decode(bytes, usize::from(cut % 61) + 1);
-    assert_eq!(whole, pieces, "cut into pieces of {}", cut % 61 + 1);
-    let again = decode(&written(&whole.requests), usize::MAX);
+    let pieces = decode(bytes, usize::from(split % 61) + 1);
+    assert_eq!(whole, pieces, "cut into pieces of {}", split % 61 + 1);
+    let again = decode(&encode(&whole.requests), usize::MAX);
     assert_eq!(again.requests, whole.requests);
     assert_eq!(again.error, None);
 }
 
 /// Decodes `bytes` as if they came `step` at a time. What was taken is taken out of the buffer, as
 /// a connection does.
-fn decode(bytes: &[u8], step: usize) -> Meaning {
+fn decode(bytes: &[u8], step: usize) -> DecodedStream {
     let mut decoder = Decoder::default();
     let mut requests = Vec::new();
     let mut buffer = Vec::new();
@@ -42,7 +42,7 @@ fn decode(bytes: &[u8], step: usize) -> Meaning {
                 Ok(Decoded::Inline(used)) => (used, Args::new(decoder.inline(), decoder.spans())),
                 Ok(Decoded::Incomplete) => break,
                 Err(error) => {
-                    return Meaning {
+                    return DecodedStream {
                         requests,
                         error: Some(error.0),
                     };
@@ -56,13 +56,13 @@ fn decode(bytes: &[u8], step: usize) -> Meaning {
         }
         buffer.drain(..at);
     }
-    Meaning {
+    DecodedStream {
         requests,
         error: None,
     }
 }
 
-fn written(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
+fn encode(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for request in requests {
         bytes.extend_from_slice(format!("*{}\r\n", request.len()).as_bytes());

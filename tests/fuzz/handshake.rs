@@ -13,15 +13,15 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 
 /// Bytes that a server has to say in one at most: its certificate is a small one.
-const SAID_BYTES_MAX: usize = 16 * 1024;
+const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 
-static BOTH: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(|| {
-    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_string()]);
-    let made = made.expect("a certificate");
+static CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(|| {
+    let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_string()]);
+    let generated = generated.expect("a certificate");
     let name = format!("quorate-fuzz-{}", std::process::id());
     let files = ["pem", "key"].map(|kind| std::env::temp_dir().join(format!("{name}.{kind}")));
-    fs::write(&files[0], made.cert.pem()).expect("a file");
-    fs::write(&files[1], made.signing_key.serialize_pem()).expect("a file");
+    fs::write(&files[0], generated.cert.pem()).expect("a file");
+    fs::write(&files[1], generated.signing_key.serialize_pem()).expect("a file");
     let paths = files.each_ref().map(|path| path.display().to_string());
     let pairs = [
         ("tls-cert-file", &paths[0][..]),
@@ -32,105 +32,115 @@ static BOTH: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(||
     let config = Config::from_pairs(&pairs).expect("settings");
     let server = Settings::of(&config).server().expect("a server");
     files.iter().for_each(|path| drop(fs::remove_file(path)));
-    let mut known = RootCertStore::empty();
-    known.add(made.cert.der().clone()).expect("an authority");
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(generated.cert.der().clone())
+        .expect("an authority");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let client = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
-        .with_root_certificates(known)
+        .with_root_certificates(roots)
         .with_no_client_auth();
     (server, client.into())
 });
 
-/// Shows the bytes to a server, then a real client's with changes that the bytes say. `cut` says how they
+/// Shows the bytes to a server, then a real client's with changes that the bytes say. `split` says how they
 /// are cut.
 ///
 /// # Panics
 /// When one of the properties above does not hold.
-pub fn check(cut: u8, bytes: &[u8]) {
-    let step = usize::from(cut % 61) + 1;
-    let mut handshake = Handshake::new(BOTH.0.clone()).expect("a handshake");
+pub fn check(split: u8, bytes: &[u8]) {
+    let step = usize::from(split % 61) + 1;
+    let mut handshake = Handshake::new(CONFIGS.0.clone()).expect("a handshake");
     for piece in bytes.chunks(step) {
-        match handshake.take(piece) {
+        match handshake.receive(piece) {
             Ok(is_done) => assert!(!is_done, "nobody was there"),
-            Err(why) => {
-                assert!(!why.is_empty());
+            Err(reason) => {
+                assert!(!reason.is_empty());
                 break;
             }
         }
     }
-    assert!(handshake.outgoing.len() <= SAID_BYTES_MAX);
-    disturbed(bytes, step);
+    assert!(handshake.outgoing.len() <= OUTPUT_BYTES_MAX);
+    mutated_handshake(bytes, step);
 }
 
 /// A client that is known goes on, with the bytes in place of some of what it says. Whatever that does, nothing
 /// of it is taken for content.
-fn talk(client: &mut ClientConnection, session: &mut Session, bytes: &[u8], step: usize) {
+fn inject_into_session(
+    client: &mut ClientConnection,
+    session: &mut Session,
+    bytes: &[u8],
+    step: usize,
+) {
     client
         .writer()
         .write_all(b"GET a\r\n")
         .expect("room for it");
-    let mut said = Vec::new();
+    let mut sent = Vec::new();
     client
-        .write_tls(&mut said)
+        .write_tls(&mut sent)
         .expect("it is written to memory");
-    let cut = bytes.len() % (said.len() + 1);
-    for piece in [&said[..cut], bytes, &said[cut..]].concat().chunks(step) {
-        let opened = session.open(&mut piece.to_vec(), |content| {
+    let split = bytes.len() % (sent.len() + 1);
+    for piece in [&sent[..split], bytes, &sent[split..]]
+        .concat()
+        .chunks(step)
+    {
+        let opened = session.decrypt(&mut piece.to_vec(), |content| {
             assert_eq!(content, b"GET a\r\n");
         });
-        let sealed = session.seal(b"+OK\r\n", &mut Vec::new());
+        let sealed = session.encrypt(b"+OK\r\n", &mut Vec::new());
         assert!(opened.is_ok() || sealed.is_err());
     }
-    assert!(session.farewell().len() <= SAID_BYTES_MAX);
+    assert!(session.close_notify().len() <= OUTPUT_BYTES_MAX);
 }
 
 /// A client's handshake and first request, in which each three bytes of `changes` change one: two say which,
 /// one how.
-fn disturbed(changes: &[u8], step: usize) {
+fn mutated_handshake(changes: &[u8], step: usize) {
     let name = ServerName::try_from("localhost").expect("a name");
-    let mut client = ClientConnection::new(BOTH.1.clone(), name).expect("a client");
+    let mut client = ClientConnection::new(CONFIGS.1.clone(), name).expect("a client");
     client.writer().write_all(b"PING\r\n").expect("room for it");
-    let mut handshake = Handshake::new(BOTH.0.clone()).expect("a handshake");
-    let (mut is_done, mut said_before) = (false, 0);
+    let mut handshake = Handshake::new(CONFIGS.0.clone()).expect("a handshake");
+    let (mut is_done, mut sent_before) = (false, 0);
     // Two round trips are enough for TLS 1.2.
     for _ in 0..4 {
-        let mut said = Vec::new();
+        let mut sent = Vec::new();
         while client.wants_write() {
             client
-                .write_tls(&mut said)
+                .write_tls(&mut sent)
                 .expect("it is written to memory");
         }
         for change in changes.chunks_exact(3).take(8) {
-            let place = usize::from(u16::from_le_bytes([change[0], change[1]])) % 2048;
-            if let Some(byte) = place
-                .checked_sub(said_before)
-                .and_then(|at| said.get_mut(at))
+            let offset = usize::from(u16::from_le_bytes([change[0], change[1]])) % 2048;
+            if let Some(byte) = offset
+                .checked_sub(sent_before)
+                .and_then(|at| sent.get_mut(at))
             {
                 *byte ^= change[2];
             }
         }
-        said_before += said.len();
-        for piece in said.chunks(step) {
-            match handshake.take(piece) {
+        sent_before += sent.len();
+        for piece in sent.chunks(step) {
+            match handshake.receive(piece) {
                 Ok(done) => is_done = done,
                 Err(_) => return,
             }
         }
-        let answer = std::mem::take(&mut handshake.outgoing);
-        assert!(answer.len() <= SAID_BYTES_MAX);
-        let mut answer = &answer[..];
-        while !answer.is_empty() {
-            if client.read_tls(&mut answer).is_err() || client.process_new_packets().is_err() {
+        let response = std::mem::take(&mut handshake.outgoing);
+        assert!(response.len() <= OUTPUT_BYTES_MAX);
+        let mut response = &response[..];
+        while !response.is_empty() {
+            if client.read_tls(&mut response).is_err() || client.process_new_packets().is_err() {
                 return;
             }
         }
         if is_done && !client.is_handshaking() {
             let mut session = handshake.into_session();
-            let early = session.take_early();
+            let early = session.take_initial_data();
             assert!(early.is_empty() || early == b"PING\r\n");
-            return talk(&mut client, &mut session, changes, step);
+            return inject_into_session(&mut client, &mut session, changes, step);
         }
     }
 }

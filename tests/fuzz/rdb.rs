@@ -2,16 +2,16 @@
 
 use std::io::Cursor;
 
-use quorate::rdb::{Dialect, FileReader, Form, Item, read_value, write_value};
+use quorate::rdb::{Dialect, FileReader, Item, RdbFormat, read_value, write_value};
 use quorate::value::{EncodingLimits, Value};
 
 /// Bytes that a value may take for each of the input's, besides a few: 88 is what LZF can say with one, and a
 /// place in a table comes with each element.
 const GROWTH_MAX: usize = 400;
 
-fn written(value: &Value) -> Vec<u8> {
+fn serialize(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    write_value(value.view(), Form::Exact, &mut out);
+    write_value(value.view(), RdbFormat::Exact, &mut out);
     out
 }
 
@@ -43,10 +43,10 @@ pub fn check(version: u8, data: &[u8]) {
                     continue;
                 };
                 assert!(value.heap_bytes() <= file.len() * GROWTH_MAX + 4096);
-                let first = written(&value);
+                let first = serialize(&value);
                 let again = read_value(&first, Dialect::Redis, &limits).expect("what was written");
                 assert!(
-                    written(&again) == first,
+                    serialize(&again) == first,
                     "another value behind one way there and back"
                 );
             }

@@ -16,17 +16,17 @@ use rand::{Rng, RngExt, SeedableRng};
 const ROUNDS: u64 = 60_000;
 
 /// Histories of collections: the same.
-const HISTORIES: u64 = 600;
+const COLLECTION_ROUNDS: u64 = 600;
 
 /// Longest of them, 4 bytes a step.
-const HISTORY_BYTES_MAX: usize = 400;
+const COLLECTION_BYTES_MAX: usize = 400;
 
 /// Longest input made by mutation, in bytes.
 const INPUT_BYTES_MAX: usize = 2048;
 
-fn number(variable: &str, otherwise: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     let text = std::env::var(variable).ok();
-    text.and_then(|text| text.parse().ok()).unwrap_or(otherwise)
+    text.and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 fn seeds(target: &str) -> Vec<Vec<u8>> {
@@ -58,7 +58,7 @@ fn handshakes() {
 }
 
 #[test]
-fn files_of_redis() {
+fn rdb_files() {
     let seeds = seeds("rdb");
     assert!(seeds.len() >= 4);
     run(&seeds, ROUNDS / 2, rdb::check);
@@ -67,17 +67,17 @@ fn files_of_redis() {
 /// Checks the seeds in all cuts, and so many mutations of them.
 fn run(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
     for seed in seeds {
-        for cut in 0..=u8::MAX {
-            check(cut, seed);
+        for split in 0..=u8::MAX {
+            check(split, seed);
         }
     }
-    let seed = number("QUORATE_FUZZ_SEED", 20_261_120);
-    for round in 0..number("QUORATE_FUZZ_ROUNDS", rounds) {
+    let seed = env_number("QUORATE_FUZZ_SEED", 20_261_120);
+    for round in 0..env_number("QUORATE_FUZZ_ROUNDS", rounds) {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(round));
-        let (cut, data) = (random.random(), mutated(seeds, &mut random));
-        if let Err(cause) = std::panic::catch_unwind(|| check(cut, &data)) {
+        let (split, data) = (random.random(), mutated(seeds, &mut random));
+        if let Err(cause) = std::panic::catch_unwind(|| check(split, &data)) {
             eprintln!(
-                "QUORATE_FUZZ_SEED={} fails on {:?}, cut by {cut}",
+                "QUORATE_FUZZ_SEED={} fails on {:?}, cut by {split}",
                 seed + round,
                 data.escape_ascii().to_string()
             );
@@ -88,10 +88,10 @@ fn run(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
 
 #[test]
 fn collections() {
-    let seed = number("QUORATE_FUZZ_SEED", 20_261_221);
-    for round in 0..number("QUORATE_FUZZ_ROUNDS", HISTORIES) {
+    let seed = env_number("QUORATE_FUZZ_SEED", 20_261_221);
+    for round in 0..env_number("QUORATE_FUZZ_ROUNDS", COLLECTION_ROUNDS) {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(round));
-        let mut data = vec![0; random.random_range(1..HISTORY_BYTES_MAX)];
+        let mut data = vec![0; random.random_range(1..COLLECTION_BYTES_MAX)];
         random.fill_bytes(&mut data);
         if let Err(cause) = std::panic::catch_unwind(|| collections::check(&data)) {
             eprintln!("QUORATE_FUZZ_SEED={} fails", seed.wrapping_add(round));
@@ -101,7 +101,7 @@ fn collections() {
 }
 
 /// Pieces that a random byte seldom makes.
-const WORDS: &[&[u8]] = &[
+const TOKENS: &[&[u8]] = &[
     b"\r\n",
     b"\r",
     b"\n",
@@ -156,7 +156,7 @@ fn mutated(seeds: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
                 data.splice(at..at, copy);
             }
             _ => {
-                let word = WORDS[random.random_range(0..WORDS.len())];
+                let word = TOKENS[random.random_range(0..TOKENS.len())];
                 data.splice(at..at, word.iter().copied());
             }
         }

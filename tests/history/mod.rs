@@ -7,7 +7,7 @@ use adya::{History, Opts, Report, Workload};
 
 /// A part of a transaction, with what came back.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Part {
+pub enum MicroOp {
     Append(u64, u64),
     Write(u64, u64),
     List(u64, Vec<u64>),
@@ -27,20 +27,20 @@ pub enum Kind {
 pub struct Event {
     pub process: u64,
     pub kind: Kind,
-    pub parts: Vec<Part>,
+    pub parts: Vec<MicroOp>,
 }
 
 /// As adya reads it: a line for each event.
-pub fn lines(events: &[Event]) -> String {
-    let part = |part: &Part, kind: Kind| match part {
-        Part::Append(key, value) => format!("[\"append\",{key},{value}]"),
-        Part::Write(key, value) => format!("[\"w\",{key},{value}]"),
-        Part::List(key, _) | Part::Read(key, _) if kind != Kind::Ok => {
+pub fn to_json_lines(events: &[Event]) -> String {
+    let part = |part: &MicroOp, kind: Kind| match part {
+        MicroOp::Append(key, value) => format!("[\"append\",{key},{value}]"),
+        MicroOp::Write(key, value) => format!("[\"w\",{key},{value}]"),
+        MicroOp::List(key, _) | MicroOp::Read(key, _) if kind != Kind::Ok => {
             format!("[\"r\",{key},null]")
         }
-        Part::List(key, values) => format!("[\"r\",{key},{values:?}]"),
-        Part::Read(key, None) => format!("[\"r\",{key},null]"),
-        Part::Read(key, Some(value)) => format!("[\"r\",{key},{value}]"),
+        MicroOp::List(key, values) => format!("[\"r\",{key},{values:?}]"),
+        MicroOp::Read(key, None) => format!("[\"r\",{key},null]"),
+        MicroOp::Read(key, Some(value)) => format!("[\"r\",{key},{value}]"),
     };
     let line = |(index, event): (usize, &Event)| {
         let parts = event.parts.iter().map(|one| part(one, event.kind));
@@ -56,7 +56,7 @@ pub fn lines(events: &[Event]) -> String {
 }
 
 pub fn check(events: &[Event], workload: Workload) -> Report {
-    let history = History::from_json(&lines(events)).expect("our own lines");
+    let history = History::from_json(&to_json_lines(events)).expect("our own lines");
     let options = Opts {
         timeout: Duration::from_secs(20),
         // Every key is a register that one command reads or writes at a time: the checks of single

@@ -5,7 +5,9 @@ use std::path::Path;
 use quorate::{ChangeSet, Event, Gone, Node, Reply};
 
 use crate::embedded::register;
-use crate::kit::{Server, Value, Wire, bulk, eventually, free_port, integer, ok, run_to_end};
+use crate::kit::{
+    Server, TestClient, Value, bulk, eventually, free_port, integer, ok, run_to_exit,
+};
 
 fn start(folder: &Path, cores: usize, port: u16) -> Node {
     let builder = Node::builder().dir(folder).cores(cores).port(port);
@@ -19,84 +21,88 @@ fn texts(reply: &Value) -> Vec<String> {
 }
 
 #[test]
-fn own_state_lies_under_keys_as_other_values_do() {
+fn custom_values_behave_like_built_in_types() {
     register();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
         let node = start(folder.path(), cores, port);
-        let mut wire = Wire::connect(port);
-        assert_eq!(wire.run("NOTE a one"), integer(1));
-        assert_eq!(wire.run("NOTE a two"), integer(2));
-        assert_eq!(wire.run("TYPE a").text(), "notes");
-        assert_eq!(wire.run("OBJECT ENCODING a"), bulk("raw"));
-        assert!(wire.run("MEMORY USAGE a").int() > 6);
-        let found = wire.run("SCAN 0 TYPE notes COUNT 100");
-        let others = wire.run("SCAN 0 TYPE list COUNT 100");
+        let mut client = TestClient::connect(port);
+        assert_eq!(client.run("NOTE a one"), integer(1));
+        assert_eq!(client.run("NOTE a two"), integer(2));
+        assert_eq!(client.run("TYPE a").text(), "notes");
+        assert_eq!(client.run("OBJECT ENCODING a"), bulk("raw"));
+        assert!(client.run("MEMORY USAGE a").int() > 6);
+        let found = client.run("SCAN 0 TYPE notes COUNT 100");
+        let others = client.run("SCAN 0 TYPE list COUNT 100");
         // With several shards, the key may be on the next one.
         assert!(cores > 1 || texts(&found.elements()[1]) == ["a"]);
         assert!(others.elements()[1].elements().is_empty());
-        assert!(wire.run("GET a").is_error("WRONGTYPE"));
-        wire.run("SET s text");
-        assert!(wire.run("NOTE s one").is_error("WRONGTYPE"));
-        assert_eq!(wire.run("GET s"), bulk("text"));
-        let refused = wire.run("NOTEREADING a");
+        assert!(client.run("GET a").is_error("WRONGTYPE"));
+        client.run("SET s text");
+        assert!(client.run("NOTE s one").is_error("WRONGTYPE"));
+        assert_eq!(client.run("GET s"), bulk("text"));
+        let refused = client.run("NOTEREADING a");
         assert!(refused.is_error("ERR Write commands are not allowed"));
-        assert!(wire.run("NOTES none").elements().is_empty());
+        assert!(client.run("NOTES none").elements().is_empty());
 
         // Keys of several shards, moved, copied, in a transaction, in a script.
         for key in 0..8 {
-            wire.run(&format!("NOTE from{key} {key}"));
-            assert_eq!(wire.run(&format!("GATHER all from{key}")), integer(key + 1));
-            assert_eq!(wire.run(&format!("EXISTS from{key}")), integer(0));
+            client.run(&format!("NOTE from{key} {key}"));
+            assert_eq!(
+                client.run(&format!("GATHER all from{key}")),
+                integer(key + 1)
+            );
+            assert_eq!(client.run(&format!("EXISTS from{key}")), integer(0));
         }
         let all = ["0", "1", "2", "3", "4", "5", "6", "7"];
-        assert_eq!(texts(&wire.run("NOTES all")), all);
-        assert_eq!(wire.run("COPY a b"), integer(1));
-        assert_eq!(wire.run("RENAME b c"), ok());
-        wire.run("MULTI");
-        wire.run("NOTE c three");
-        wire.run("PEXPIRE a 1");
-        assert_eq!(wire.run("EXEC").elements(), [integer(3), integer(1)]);
-        eventually("it expires", || wire.run("EXISTS a") == integer(0));
+        assert_eq!(texts(&client.run("NOTES all")), all);
+        assert_eq!(client.run("COPY a b"), integer(1));
+        assert_eq!(client.run("RENAME b c"), ok());
+        client.run("MULTI");
+        client.run("NOTE c three");
+        client.run("PEXPIRE a 1");
+        assert_eq!(client.run("EXEC").elements(), [integer(3), integer(1)]);
+        eventually("it expires", || client.run("EXISTS a") == integer(0));
         let script = "EVAL return(redis.call('note',KEYS[1],'four')) 1 c";
-        assert_eq!(wire.run(script), integer(4));
-        assert_eq!(wire.run("NOTEANY x y z"), integer(3));
+        assert_eq!(client.run(script), integer(4));
+        assert_eq!(client.run("NOTEANY x y z"), integer(3));
 
         // Who may not touch a key may not by such a command.
-        wire.run("ACL SETUSER ada on nopass ~c +note +noteany +select");
-        let mut ada = Wire::connect(port);
+        client.run("ACL SETUSER ada on nopass ~c +note +noteany +select");
+        let mut ada = TestClient::connect(port);
         assert_eq!(ada.run("AUTH ada x"), ok());
         assert!(ada.run("NOTE d five").is_error("NOPERM"));
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
         assert_eq!(ada.run("NOTEANY c"), integer(1));
         // Another command's right to a key is none for this one.
-        wire.run("ACL SETUSER ada (+get ~d)");
+        client.run("ACL SETUSER ada (+get ~d)");
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
 
         // A dump is taken back, but not where nobody knows the type.
-        let dump = wire.run("DUMP c").bytes().to_vec();
-        let restore =
-            |wire: &mut Wire| wire.call(&[b"RESTORE", &b"c"[..], b"0", &dump, b"REPLACE"]);
-        let refused = restore(&mut Server::start(1, &[]).wire());
+        let dump = client.run("DUMP c").bytes().to_vec();
+        let restore = |client: &mut TestClient| {
+            client.call(&[b"RESTORE", &b"c"[..], b"0", &dump, b"REPLACE"])
+        };
+        let refused = restore(&mut Server::start(1, &[]).client());
         assert!(refused.is_error("ERR a value of the type 'notes' of an application"));
 
         // From the log, from a checkpoint, and from both.
-        let digest = wire.run("DEBUG DIGEST");
+        let digest = client.run("DEBUG DIGEST");
         let mut running = node;
         for save in [false, true, false] {
             running.stop().wait().unwrap();
             running = start(folder.path(), cores, port);
-            let mut wire = Wire::connect(port);
-            assert_eq!(wire.run("DEBUG DIGEST"), digest);
-            assert_eq!(wire.run("NOTE c lost"), integer(6));
-            assert_eq!(restore(&mut wire), ok());
+            let mut client = TestClient::connect(port);
+            assert_eq!(client.run("DEBUG DIGEST"), digest);
+            assert_eq!(client.run("NOTE c lost"), integer(6));
+            assert_eq!(restore(&mut client), ok());
             assert_eq!(
-                texts(&wire.run("NOTES c")),
+                texts(&client.run("NOTES c")),
                 ["one", "two", "three", "four", "c"]
             );
             if save {
-                assert_eq!(wire.run("SAVE"), ok());
+                assert_eq!(client.run("SAVE"), ok());
             }
         }
         running.stop().wait().unwrap();
@@ -105,7 +111,7 @@ fn own_state_lies_under_keys_as_other_values_do() {
 
 /// A server has neither the commands nor the types of an application.
 #[test]
-fn who_lacks_a_type_says_so() {
+fn a_server_without_the_custom_type_or_command_fails_to_start() {
     register();
     let folder = tempfile::tempdir().unwrap();
     for (line, expected) in [
@@ -114,17 +120,17 @@ fn who_lacks_a_type_says_so() {
     ] {
         let port = free_port();
         let node = start(folder.path(), 1, port);
-        let mut wire = Wire::connect(port);
-        wire.run("NOTE a one");
-        wire.run(line);
+        let mut client = TestClient::connect(port);
+        client.run("NOTE a one");
+        client.run(line);
         node.stop().wait().unwrap();
-        let ended = run_to_end(folder.path(), free_port(), &["--cores", "1"]);
-        assert!(ended.output.contains(expected), "{}", ended.output);
+        let exit = run_to_exit(folder.path(), free_port(), &["--cores", "1"]);
+        assert!(exit.output.contains(expected), "{}", exit.output);
     }
 }
 
 /// What a set of changes says: `database key event` each.
-fn shown(set: &ChangeSet) -> Vec<String> {
+fn format_changes(set: &ChangeSet) -> Vec<String> {
     let changes = set.changes.iter().map(|one| {
         let key = one.key.as_deref().map(String::from_utf8_lossy);
         format!(
@@ -138,7 +144,7 @@ fn shown(set: &ChangeSet) -> Vec<String> {
 }
 
 /// Reads on to a change of this key.
-fn upto(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
+fn read_until(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
     let mut sets = Vec::new();
     let is_last = |set: &ChangeSet| {
         let mut keys = set.changes.iter().map(|one| one.key.as_deref());
@@ -156,14 +162,14 @@ fn upto(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
 }
 
 #[test]
-fn changes_come_in_order_and_again_after_a_restart() {
+fn the_change_feed_is_ordered_and_replays_after_a_restart() {
     register();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
         let mut node = start(folder.path(), cores, port);
         let mut changes = node.changes(0).unwrap();
-        let mut wire = Wire::connect(port);
+        let mut client = TestClient::connect(port);
         let lines = [
             ("SET a 1 EX 1000", &["0 a set", "0 a expire"][..]),
             ("MSET a 2 b 2 c 2", &["0 a set", "0 b set", "0 c set"]),
@@ -192,30 +198,33 @@ fn changes_come_in_order_and_again_after_a_restart() {
         ];
         let mut expected = Vec::new();
         for (line, events) in lines {
-            let reply = wire.run(line);
+            let reply = client.run(line);
             assert!(!reply.is_error(""), "{line}: {reply:?}");
             expected.extend(events.iter().map(ToString::to_string));
         }
-        let sets = upto(&mut changes, "last");
-        let told: Vec<String> = sets.iter().flat_map(shown).collect();
+        let sets = read_until(&mut changes, "last");
+        let told: Vec<String> = sets.iter().flat_map(format_changes).collect();
         assert_eq!(told, expected);
         assert!(sets.is_sorted_by_key(|set| set.index));
 
         // The same again from any index on, whatever the node has of it: its log, a checkpoint, both.
         for save in [false, true, false] {
             if save {
-                assert_eq!(Wire::connect(port).run("SAVE"), ok());
+                assert_eq!(TestClient::connect(port).run("SAVE"), ok());
             }
             node.stop().wait().unwrap();
             assert_eq!(changes.next(), None);
             node = start(folder.path(), cores, port);
             for from in [0, 3] {
                 let mut again = node.changes(sets[from].index).unwrap();
-                assert_eq!(upto(&mut again, "last"), sets[from..]);
+                assert_eq!(read_until(&mut again, "last"), sets[from..]);
             }
             changes = node.changes(0).unwrap();
-            assert_eq!(Wire::connect(port).run("SET more 1"), ok());
-            assert_eq!(shown(&upto(&mut changes, "more")[0]), ["0 more set"]);
+            assert_eq!(TestClient::connect(port).run("SET more 1"), ok());
+            assert_eq!(
+                format_changes(&read_until(&mut changes, "more")[0]),
+                ["0 more set"]
+            );
         }
         node.stop().wait().unwrap();
     }
@@ -223,7 +232,7 @@ fn changes_come_in_order_and_again_after_a_restart() {
 
 /// Who joins has the same changes from there on, and says that it lacks those before.
 #[test]
-fn every_node_tells_the_same_changes() {
+fn every_node_has_the_same_change_feed() {
     register();
     let folder = tempfile::tempdir().unwrap();
     let addresses = [0, 1].map(|_| format!("127.0.0.1:{}@{}", free_port(), free_port()));
@@ -245,10 +254,10 @@ fn every_node_tells_the_same_changes() {
     let write = second.execute(["NOTE", "a", "two"]).wait();
     assert_eq!(write.unwrap().as_int(), Some(2));
     second.execute(["SET", "last", "1"]).wait().unwrap();
-    let told = [&first, &second].map(|node| upto(&mut node.changes(from).unwrap(), "last"));
-    assert_eq!(told[0], told[1]);
-    let told: Vec<String> = told[0].iter().flat_map(shown).collect();
-    assert_eq!(told, ["0 a note", "0 last set"]);
+    let events = [&first, &second].map(|node| read_until(&mut node.changes(from).unwrap(), "last"));
+    assert_eq!(events[0], events[1]);
+    let events: Vec<String> = events[0].iter().flat_map(format_changes).collect();
+    assert_eq!(events, ["0 a note", "0 last set"]);
     let info = first.execute(["INFO", "raft"]).wait().unwrap();
     assert!(
         info.as_str().unwrap().contains("raft_digest_alarm:0"),
@@ -260,29 +269,32 @@ fn every_node_tells_the_same_changes() {
 }
 
 #[test]
-fn connections_are_events() {
+fn connect_and_disconnect_emit_events() {
     register();
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
     let node = start(folder.path(), 1, port);
     let mut watch = node.watch().connections();
-    let mut wire = Wire::connect(port);
-    let id = wire.run("CLIENT ID").int() as u64;
-    let address = wire.run("CLIENT INFO").text();
-    let is_of_connection =
+    let mut client = TestClient::connect(port);
+    let id = client.run("CLIENT ID").int() as u64;
+    let address = client.run("CLIENT INFO").text();
+    let is_connection_event =
         |event: &Event| matches!(event, Event::Connected(..) | Event::Disconnected(_));
-    let Some(Event::Connected(opened, from)) = watch.find(is_of_connection) else {
+    let Some(Event::Connected(opened, from)) = watch.find(is_connection_event) else {
         panic!("nobody came")
     };
     assert_eq!(opened, id);
     assert!(address.contains(&format!("addr={from} ")), "{address}");
-    drop(wire);
-    assert_eq!(watch.find(is_of_connection), Some(Event::Disconnected(id)));
+    drop(client);
+    assert_eq!(
+        watch.find(is_connection_event),
+        Some(Event::Disconnected(id))
+    );
     node.stop().wait().unwrap();
 }
 
 #[test]
-fn calls_together_are_answered_in_order() {
+fn execute_all_returns_replies_in_order() {
     register();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
@@ -291,13 +303,13 @@ fn calls_together_are_answered_in_order() {
         let mut all: Vec<Vec<&str>> = keys.iter().map(|key| vec!["APPEND", key, key]).collect();
         all[7] = vec!["GET"];
         all[8] = vec!["HGET", "key:1", "x"];
-        let answers = node.execute_all(&all).wait();
-        for (at, answer) in answers.iter().enumerate() {
+        let replies = node.execute_all(&all).wait();
+        for (at, reply) in replies.iter().enumerate() {
             match at {
-                7 => assert!(answer.is_err()),
+                7 => assert!(reply.is_err()),
                 // It runs beside the one that makes a string of its key.
                 8 => {}
-                _ => assert_eq!(answer, &Ok(Reply::Int(keys[at].len() as i64))),
+                _ => assert_eq!(reply, &Ok(Reply::Int(keys[at].len() as i64))),
             }
         }
         assert!(node.execute_all([["GET"; 0]; 0]).wait().is_empty());
@@ -308,7 +320,7 @@ fn calls_together_are_answered_in_order() {
         let expected = (1..=1500).map(|number| Ok(Reply::Int(number)));
         assert!(count.into_iter().eq(expected));
         node.stop().wait().unwrap();
-        let answers = node.execute_all(&all).wait();
-        assert!(answers.iter().all(Result::is_err));
+        let replies = node.execute_all(&all).wait();
+        assert!(replies.iter().all(Result::is_err));
     }
 }

@@ -1,32 +1,32 @@
 //! CLUSTER, RAFT, ROLE: a single node is a cluster of one.
 
-use crate::kit::{Server, Value, bulk, error, eventually, field, integer, ok, on_each};
+use crate::kit::{Server, Value, bulk, error, eventually, field, for_each_core_count, integer, ok};
 
-fn own_id(server: &Server) -> String {
-    server.wire().run("CLUSTER MYID").text()
+fn node_id(server: &Server) -> String {
+    server.client().run("CLUSTER MYID").text()
 }
 
 #[test]
-fn all_slots_lie_here() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let (id, port) = (own_id(&server), i64::from(server.port()));
+fn a_single_node_reports_all_slots() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
+        let (id, port) = (node_id(&server), i64::from(server.port()));
         assert!(id.len() == 40 && id.chars().all(|digit| digit.is_ascii_hexdigit()));
-        let place = vec![
+        let master = vec![
             bulk("127.0.0.1"),
             integer(port),
             bulk(&id),
             Value::Array(vec![]),
         ];
-        let range = vec![integer(0), integer(16383), Value::Array(place)];
+        let range = vec![integer(0), integer(16383), Value::Array(master)];
         let slots = Value::Array(vec![Value::Array(range)]);
-        assert_eq!(wire.run("CLUSTER SLOTS"), slots);
-        let line = wire.run("CLUSTER NODES").text();
+        assert_eq!(client.run("CLUSTER SLOTS"), slots);
+        let line = client.run("CLUSTER NODES").text();
         let peer_port = port + 10_000;
-        let begin = format!("{id} 127.0.0.1:{port}@{peer_port} myself,master - 0 0 ");
-        assert!(line.starts_with(&begin), "{line}");
+        let prefix = format!("{id} 127.0.0.1:{port}@{peer_port} myself,master - 0 0 ");
+        assert!(line.starts_with(&prefix), "{line}");
         assert!(line.ends_with(" connected 0-16383\n"), "{line}");
-        let shards = wire.run("CLUSTER SHARDS");
+        let shards = client.run("CLUSTER SHARDS");
         let shard = shards.elements()[0].elements();
         assert_eq!(shard[0], bulk("slots"));
         assert_eq!(shard[1].elements(), [integer(0), integer(16383)]);
@@ -36,109 +36,110 @@ fn all_slots_lie_here() {
             [bulk("id"), bulk(&id), bulk("port"), integer(port)]
         );
         assert_eq!(node[8..10], [bulk("role"), bulk("master")]);
-        let info = wire.run("CLUSTER INFO").text();
+        let info = client.run("CLUSTER INFO").text();
         assert_eq!(field(&info, "cluster_state"), Some("ok"));
         assert_eq!(field(&info, "cluster_slots_ok"), Some("16384"));
         assert_eq!(field(&info, "cluster_known_nodes"), Some("1"));
         // Clients need not know of it, unless they are sent to the leader.
-        for (mode, enabled, named) in [("forward", "0", "standalone"), ("redirect", "1", "cluster")]
+        for (mode, enabled, redis_mode) in
+            [("forward", "0", "standalone"), ("redirect", "1", "cluster")]
         {
-            wire.run(&format!("CONFIG SET follower-mode {mode}"));
-            let info = wire.run("INFO").text();
+            client.run(&format!("CONFIG SET follower-mode {mode}"));
+            let info = client.run("INFO").text();
             assert_eq!(field(&info, "cluster_enabled"), Some(enabled));
-            assert_eq!(field(&info, "redis_mode"), Some(named));
-            assert!(wire.run("HELLO").elements().contains(&bulk(named)));
+            assert_eq!(field(&info, "redis_mode"), Some(redis_mode));
+            assert!(client.run("HELLO").elements().contains(&bulk(redis_mode)));
         }
-        let shard_id = wire.run("CLUSTER MYSHARDID").text();
+        let shard_id = client.run("CLUSTER MYSHARDID").text();
         assert!(
             shard_id.len() == 40 && shard_id != "0".repeat(40),
             "{shard_id}"
         );
         for command in ["ASKING", "READONLY", "READWRITE"] {
-            assert_eq!(wire.run(command), ok());
+            assert_eq!(client.run(command), ok());
         }
-        assert!(wire.run("CLUSTER HELP").elements().len() > 10);
-        assert!(matches!(wire.run("CLUSTER NOSUCH"), Value::Error(_)));
+        assert!(client.run("CLUSTER HELP").elements().len() > 10);
+        assert!(matches!(client.run("CLUSTER NOSUCH"), Value::Error(_)));
     });
 }
 
 #[test]
-fn keys_of_a_slot() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        assert_eq!(wire.run("CLUSTER KEYSLOT foo"), integer(12182));
-        assert_eq!(wire.run("CLUSTER KEYSLOT x{foo}y"), integer(12182));
+fn countkeysinslot_and_getkeysinslot_find_a_slots_keys() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
+        assert_eq!(client.run("CLUSTER KEYSLOT foo"), integer(12182));
+        assert_eq!(client.run("CLUSTER KEYSLOT x{foo}y"), integer(12182));
         // So many that a walk takes several slices.
         for number in 0..3000 {
-            wire.send(format!("SET other:{number} x\r\n"));
+            client.send(format!("SET other:{number} x\r\n"));
         }
-        wire.replies(3000);
-        let others = wire.run("CLUSTER COUNTKEYSINSLOT 12182").int();
+        client.replies(3000);
+        let others = client.run("CLUSTER COUNTKEYSINSLOT 12182").int();
         // Behind the writes of its own pipeline.
         for number in 0..40 {
-            wire.send(format!("SET {{foo}}:{number} x\r\n"));
+            client.send(format!("SET {{foo}}:{number} x\r\n"));
         }
         let count = "CLUSTER COUNTKEYSINSLOT 12182\r\n";
-        wire.send(format!("{count}DEL {{foo}}:0\r\n{count}"));
-        let replies = wire.replies(43);
+        client.send(format!("{count}DEL {{foo}}:0\r\n{count}"));
+        let replies = client.replies(43);
         let expected = [integer(others + 40), integer(1), integer(others + 39)];
         assert_eq!(replies[40..], expected);
-        let all = wire.run("CLUSTER GETKEYSINSLOT 12182 1000");
+        let all = client.run("CLUSTER GETKEYSINSLOT 12182 1000");
         let mut names: Vec<String> = all.elements().iter().map(Value::text).collect();
         names.retain(|name| name.starts_with("{foo}"));
         names.sort();
         let mut expected: Vec<String> = (1..40).map(|number| format!("{{foo}}:{number}")).collect();
         expected.sort();
         assert_eq!(names, expected);
-        let some = wire.run("CLUSTER GETKEYSINSLOT 12182 7");
+        let some = client.run("CLUSTER GETKEYSINSLOT 12182 7");
         assert_eq!(some.elements().len(), 7);
-        let none = wire.run("CLUSTER GETKEYSINSLOT 12182 0");
+        let none = client.run("CLUSTER GETKEYSINSLOT 12182 0");
         assert_eq!(none, Value::Array(vec![]));
     });
 }
 
 #[test]
-fn every_key_lies_in_one_slot() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn slot_counts_add_up_to_the_number_of_keys() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
         for number in 0..100 {
-            wire.send(format!("SET key:{number} x\r\n"));
+            client.send(format!("SET key:{number} x\r\n"));
         }
-        wire.replies(100);
+        client.replies(100);
         // Many walks at once.
         for slot in 0..16384 {
-            wire.send(format!("CLUSTER COUNTKEYSINSLOT {slot}\r\n"));
+            client.send(format!("CLUSTER COUNTKEYSINSLOT {slot}\r\n"));
         }
-        let counted: i64 = wire.replies(16384).iter().map(Value::int).sum();
+        let counted: i64 = client.replies(16384).iter().map(Value::int).sum();
         assert_eq!(counted, 100);
         // Of the connection's database, without what is past its expiry.
-        assert_eq!(wire.run("SELECT 1"), ok());
-        assert_eq!(wire.run("CLUSTER COUNTKEYSINSLOT 12182"), integer(0));
-        assert_eq!(wire.run("SET foo x PX 1"), ok());
+        assert_eq!(client.run("SELECT 1"), ok());
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 12182"), integer(0));
+        assert_eq!(client.run("SET foo x PX 1"), ok());
         std::thread::sleep(std::time::Duration::from_millis(20));
-        assert_eq!(wire.run("CLUSTER COUNTKEYSINSLOT 12182"), integer(0));
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 12182"), integer(0));
         let invalid = error("ERR Invalid slot");
-        assert_eq!(wire.run("CLUSTER COUNTKEYSINSLOT 16384"), invalid);
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 16384"), invalid);
         let not_integer = error("ERR value is not an integer or out of range");
-        assert_eq!(wire.run("CLUSTER COUNTKEYSINSLOT x"), not_integer);
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT x"), not_integer);
         let invalid = error("ERR Invalid slot or number of keys");
-        assert_eq!(wire.run("CLUSTER GETKEYSINSLOT 0 -1"), invalid);
-        assert_eq!(wire.run("CLUSTER GETKEYSINSLOT -1 1"), invalid);
+        assert_eq!(client.run("CLUSTER GETKEYSINSLOT 0 -1"), invalid);
+        assert_eq!(client.run("CLUSTER GETKEYSINSLOT -1 1"), invalid);
     });
 }
 
 #[test]
-fn a_node_alone_leads() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn a_single_node_reports_itself_as_leader() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
         let address = format!("127.0.0.1:{}", server.port());
-        assert_eq!(wire.run("SET a 1"), ok());
+        assert_eq!(client.run("SET a 1"), ok());
         // The write is answered before every shard has told how far it is.
         eventually("what was written is known to be applied", || {
-            let info = wire.run("INFO raft").text();
+            let info = client.run("INFO raft").text();
             field(&info, "raft_applied_index") == field(&info, "raft_last_index")
         });
-        let role = wire.run("ROLE");
+        let role = client.run("ROLE");
         let [kind, Value::Int(offset), followers] = role.elements() else {
             panic!("{role:?}");
         };
@@ -151,15 +152,15 @@ fn a_node_alone_leads() {
             ("RAFT STATS", "RAFTSTATS"),
         ] {
             // What a node alone writes for itself may come between.
-            eventually(long, || wire.run(long) == wire.run(flat));
+            eventually(long, || client.run(long) == client.run(flat));
         }
-        assert_eq!(wire.run("RAFT LEADER"), bulk(&address));
-        assert_eq!(wire.run("RAFT STATE"), bulk("leader"));
-        let peers = wire.run("RAFT PEERS");
-        let own = peers.elements()[0].elements();
+        assert_eq!(client.run("RAFT LEADER"), bulk(&address));
+        assert_eq!(client.run("RAFT STATE"), bulk("leader"));
+        let peers = client.run("RAFT PEERS");
+        let myself = peers.elements()[0].elements();
         assert_eq!(peers.elements().len(), 1);
         assert_eq!(
-            own[2..6],
+            myself[2..6],
             [
                 bulk("address"),
                 bulk(&address),
@@ -167,41 +168,41 @@ fn a_node_alone_leads() {
                 bulk("leader")
             ]
         );
-        let id = format!("{:040x}", own[1].int());
-        assert_eq!(id, own_id(&server));
-        let digest = wire.run("RAFT DIGEST");
+        let id = format!("{:040x}", myself[1].int());
+        assert_eq!(id, node_id(&server));
+        let digest = client.run("RAFT DIGEST");
         assert_eq!(digest.elements()[..2], [bulk("state"), bulk("unknown")]);
-        assert!(wire.run("RAFT HELP").elements().len() > 20);
-        let info = wire.run("INFO raft").text();
+        assert!(client.run("RAFT HELP").elements().len() > 20);
+        let info = client.run("INFO raft").text();
         assert_eq!(field(&info, "raft_role"), Some("leader"));
         assert_eq!(field(&info, "raft_leader_address"), Some(&*address));
         assert_eq!(field(&info, "raft_has_quorum"), Some("1"));
         assert_eq!(field(&info, "raft_elections"), Some("1"));
         assert_eq!(field(&info, "raft_checkpoint_index"), Some("0"));
         // It may have written something for itself since.
-        let has_grown = |shown: Option<&str>| shown.unwrap().parse::<i64>().unwrap() >= *offset;
+        let has_grown = |value: Option<&str>| value.unwrap().parse::<i64>().unwrap() >= *offset;
         assert!(has_grown(field(&info, "raft_applied_index")), "{info}");
-        let replication = wire.run("INFO replication").text();
+        let replication = client.run("INFO replication").text();
         assert_eq!(field(&replication, "role"), Some("master"));
         assert_eq!(field(&replication, "connected_slaves"), Some("0"));
-        let known = field(&replication, "master_repl_offset");
-        assert!(has_grown(known), "{replication}");
+        let repl_offset = field(&replication, "master_repl_offset");
+        assert!(has_grown(repl_offset), "{replication}");
         assert_eq!(field(&replication, "master_replid").map(str::len), Some(40));
-        assert_eq!(wire.run("RAFTSNAPSHOT"), ok());
-        let info = wire.run("INFO raft").text();
+        assert_eq!(client.run("RAFTSNAPSHOT"), ok());
+        let info = client.run("INFO raft").text();
         assert!(has_grown(field(&info, "raft_checkpoint_index")), "{info}");
-        assert_eq!(wire.run("SET a 2"), ok());
-        assert_eq!(wire.run("RAFT SNAPSHOT"), ok());
+        assert_eq!(client.run("SET a 2"), ok());
+        assert_eq!(client.run("RAFT SNAPSHOT"), ok());
     });
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn invalid_membership_changes_are_rejected() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
         let no_address = "invalid node address 'here': expected host:port or host:port@peerport";
         let no_member = "invalid member 'x': expected a node id or host:port";
-        for (command, why) in [
+        for (command, message) in [
             ("RAFT ADDPEER here", no_address),
             ("RAFTADDPEER here LEARNER", no_address),
             ("RAFT ADDPEER a:1 VOTER", "syntax error"),
@@ -213,26 +214,33 @@ fn changes_that_make_no_sense_are_refused() {
             ("RAFT REMOVEPEER 9", "9 is not a member of this cluster"),
             ("RAFT PROMOTE b:1", "b:1 is not a member of this cluster"),
         ] {
-            assert_eq!(wire.run(command), error(&format!("ERR {why}")), "{command}");
+            assert_eq!(
+                client.run(command),
+                error(&format!("ERR {message}")),
+                "{command}"
+            );
         }
         for command in ["RAFT ADDPEER", "RAFTREMOVEPEER", "RAFT DEMOTE"] {
-            let Value::Error(why) = wire.run(command) else {
+            let Value::Error(message) = client.run(command) else {
                 panic!("{command} was taken");
             };
-            assert!(why.starts_with("ERR wrong number of arguments"), "{why}");
+            assert!(
+                message.starts_with("ERR wrong number of arguments"),
+                "{message}"
+            );
         }
         // The only voter can neither go nor hand over, and goes on.
-        let own = format!("127.0.0.1:{}", server.port());
+        let myself = format!("127.0.0.1:{}", server.port());
         for command in ["RAFT DEMOTE", "RAFT REMOVEPEER", "RAFT TRANSFER"] {
-            let refused = wire.run(&format!("{command} {own}"));
+            let refused = client.run(&format!("{command} {myself}"));
             assert!(matches!(refused, Value::Error(_)), "{command}: {refused:?}");
         }
-        assert!(matches!(wire.run("RAFT TRANSFER"), Value::Error(_)));
-        assert_eq!(wire.run(&format!("RAFT PROMOTE {own}")), ok());
-        assert_eq!(wire.run("RAFT STATE"), bulk("leader"));
-        assert_eq!(wire.run("SET a 1"), ok());
-        assert_eq!(wire.run("MULTI"), ok());
+        assert!(matches!(client.run("RAFT TRANSFER"), Value::Error(_)));
+        assert_eq!(client.run(&format!("RAFT PROMOTE {myself}")), ok());
+        assert_eq!(client.run("RAFT STATE"), bulk("leader"));
+        assert_eq!(client.run("SET a 1"), ok());
+        assert_eq!(client.run("MULTI"), ok());
         let refused = error("ERR Command not allowed inside a transaction");
-        assert_eq!(wire.run("RAFT ADDPEER a:1"), refused);
+        assert_eq!(client.run("RAFT ADDPEER a:1"), refused);
     });
 }

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use crate::kit::{
-    Certificates, Cluster, Secured, Server, Value, bulk, eventually, free_port, ok, run_to_end,
-    shown,
+    Certificates, Cluster, Server, TlsConnection, Value, bulk, eventually, format_reply, free_port,
+    ok, run_to_exit,
 };
 
 /// Lines that Redis 8.8 and Valkey 9.1 ship or write.
@@ -38,16 +38,16 @@ fn files_of_redis_and_valkey_start_a_node_before_and_after_a_rewrite() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, STOCK).unwrap();
     let mut server = Server::start_from(file.path(), 1);
-    assert!(server.said().contains("redisbloom.so has no effect"));
-    let mut wire = server.wire();
+    assert!(server.output().contains("redisbloom.so has no effect"));
+    let mut client = server.client();
     let rules: [&[u8]; 6] = [b"ACL", b"SETUSER", b"\xff\"", b"on", b"alldbs", b"~\xfe'"];
-    assert_eq!(wire.call(&rules), ok());
-    let users = wire.run("ACL LIST");
+    assert_eq!(client.call(&rules), ok());
+    let users = client.run("ACL LIST");
     assert_eq!(users.elements().len(), 3);
-    assert_eq!(wire.run("CONFIG REWRITE"), ok());
+    assert_eq!(client.run("CONFIG REWRITE"), ok());
     server.kill();
     let server = Server::start_from(file.path(), 1);
-    assert_eq!(server.wire().run("ACL LIST"), users);
+    assert_eq!(server.client().run("ACL LIST"), users);
 }
 
 #[test]
@@ -61,23 +61,23 @@ fn an_acl_file_of_valkey_loads_unless_it_restricts_databases() {
     .unwrap();
     let server = Server::start(1, &["--aclfile", &path]);
     fs::write(&path, "user app on nopass ~* db=1,2 +@all\n").unwrap();
-    let why =
+    let message =
         "users.acl:1: Error in applying operation 'db=1,2': Restricting a user to some databases";
-    assert!(server.wire().run("ACL LOAD").text().contains(why));
-    let ended = run_to_end(
+    assert!(server.client().run("ACL LOAD").text().contains(message));
+    let exit = run_to_exit(
         &folder.path().join("data"),
         free_port(),
         &["--aclfile", &path],
     );
     assert!(
-        !ended.status.success() && ended.output.contains(why),
+        !exit.status.success() && exit.output.contains(message),
         "{}",
-        ended.output
+        exit.output
     );
 }
 
 #[test]
-fn beside_an_acl_file_a_rewrite_keeps_requirepass_current() {
+fn config_rewrite_updates_requirepass_when_an_aclfile_is_used() {
     let folder = tempfile::tempdir().unwrap();
     let (file, users) = (folder.path().join("conf"), folder.path().join("acl"));
     fs::write(&users, "").unwrap();
@@ -87,13 +87,13 @@ fn beside_an_acl_file_a_rewrite_keeps_requirepass_current() {
     )
     .unwrap();
     let mut server = Server::start_from(&file, 2);
-    let mut wire = server.wire();
+    let mut client = server.client();
     for request in ["AUTH old", "CONFIG SET requirepass new", "CONFIG REWRITE"] {
-        assert_eq!(wire.run(request), ok(), "{request}");
+        assert_eq!(client.run(request), ok(), "{request}");
     }
     server.kill();
-    server.begin();
-    assert_eq!(server.wire().run("AUTH new"), ok());
+    server.launch();
+    assert_eq!(server.client().run("AUTH new"), ok());
 }
 
 #[test]
@@ -105,20 +105,19 @@ fn the_unix_socket_gets_its_group_or_the_start_fails() {
         String::from_utf8(output.stdout).unwrap()
     };
     // Root may choose any group, another user one of its own.
-    let own = output(&["id", "-Gn"]);
+    let groups = output(&["id", "-Gn"]);
     let group = match output(&["id", "-u"]).trim() {
         "0" => "daemon",
-        _ => own.split_whitespace().last().unwrap(),
+        _ => groups.split_whitespace().last().unwrap(),
     };
     let entry = output(&["getent", "group", group]);
     let args = |group| ["--unixsocket", &path, "--unixsocketgroup", group];
-    let ended = run_to_end(&folder.path().join("data"), free_port(), &args("no such"));
+    let exit = run_to_exit(&folder.path().join("data"), free_port(), &args("no such"));
     assert!(
-        ended
-            .output
+        exit.output
             .contains("unixsocketgroup no such: no such group"),
         "{}",
-        ended.output
+        exit.output
     );
     let _server = Server::start(1, &args(group));
     let owner = fs::metadata(&path).unwrap().gid().to_string();
@@ -129,47 +128,49 @@ fn the_unix_socket_gets_its_group_or_the_start_fails() {
 fn debug_can_be_disabled() {
     for (value, is_allowed) in [("no", false), ("local", true)] {
         let server = Server::start(1, &["--enable-debug-command", value]);
-        let mut wire = server.wire();
-        let reply = wire.run("DEBUG SLEEP 0");
+        let mut client = server.client();
+        let reply = client.run("DEBUG SLEEP 0");
         assert_eq!(reply == ok(), is_allowed, "{reply:?}");
         assert_eq!(reply.is_error("ERR DEBUG command not allowed"), !is_allowed);
         assert!(
-            wire.run("CONFIG SET enable-debug-command yes")
+            client
+                .run("CONFIG SET enable-debug-command yes")
                 .is_error("ERR")
         );
     }
 }
 
 #[test]
-fn slow_log_entries_are_cut_as_configured() {
+fn slow_log_entries_are_truncated_as_configured() {
     let server = Server::start(1, &["--slowlog-log-slower-than", "0"]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     let limits = "CONFIG SET slowlog-entry-max-argc 3 slowlog-entry-max-string-len 4";
-    assert_eq!(wire.run(limits), ok());
+    assert_eq!(client.run(limits), ok());
     eventually("the command is logged", || {
-        wire.run("mget abcdef b c");
+        client.run("mget abcdef b c");
         let entry = "[mget abcd... (2 more bytes) ... (2 more arguments)]";
-        shown(&wire.run("SLOWLOG GET 10")).contains(entry)
+        format_reply(&client.run("SLOWLOG GET 10")).contains(entry)
     });
 }
 
 #[test]
 fn ports_and_databases_are_fixed_and_clients_have_default_limits() {
     let server = Server::start(1, &["--databases", "32"]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     for name in ["port", "tls-port"] {
-        let reply = wire.run(&format!("CONFIG SET {name} {}", free_port()));
+        let reply = client.run(&format!("CONFIG SET {name} {}", free_port()));
         assert!(
             reply.text().ends_with("can't set immutable config"),
             "{reply:?}"
         );
     }
-    assert_eq!(wire.run("SELECT 15"), ok());
+    assert_eq!(client.run("SELECT 15"), ok());
     assert!(
-        wire.run("SELECT 16")
+        client
+            .run("SELECT 16")
             .is_error("ERR DB index is out of range")
     );
-    let mut get = |name: &str| wire.call(&["CONFIG", "GET", name]).elements()[1].text();
+    let mut get = |name: &str| client.call(&["CONFIG", "GET", name]).elements()[1].text();
     assert_eq!(get("databases"), "16");
     assert_eq!(get("maxmemory-clients"), "25%");
     assert!(get("client-output-buffer-limit").starts_with("normal 1073741824 0 0 "));
@@ -178,36 +179,36 @@ fn ports_and_databases_are_fixed_and_clients_have_default_limits() {
 #[test]
 fn a_transaction_refuses_auth_and_runs_config_set_after_commands_on_keys() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
-    wire.send("MULTI\r\nAUTH default x\r\nEXEC\r\n");
-    let replies = wire.replies(3);
+    let mut client = server.client();
+    client.send("MULTI\r\nAUTH default x\r\nEXEC\r\n");
+    let replies = client.replies(3);
     assert!(
         replies[1].is_error("ERR") && replies[2].is_error("EXECABORT"),
         "{replies:?}"
     );
-    wire.send("MULTI\r\nCONFIG SET set-max-intset-entries 0\r\nSADD s 1\r\nEXEC\r\n");
-    assert_eq!(shown(&wire.replies(4)[3]), "[OK :1]");
-    wire.run("SADD later 1");
-    assert_eq!(wire.run("OBJECT ENCODING s"), bulk("intset"));
-    assert_eq!(wire.run("OBJECT ENCODING later"), bulk("listpack"));
+    client.send("MULTI\r\nCONFIG SET set-max-intset-entries 0\r\nSADD s 1\r\nEXEC\r\n");
+    assert_eq!(format_reply(&client.replies(4)[3]), "[OK :1]");
+    client.run("SADD later 1");
+    assert_eq!(client.run("OBJECT ENCODING s"), bulk("intset"));
+    assert_eq!(client.run("OBJECT ENCODING later"), bulk("listpack"));
 }
 
 #[test]
-fn a_tls_client_is_told_the_plain_port() {
+fn sentinel_reports_the_plain_port_to_a_tls_client() {
     let (certificates, port) = (Certificates::new(), free_port());
     let args = certificates.arguments(port);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut secured = Secured::connect(&certificates.client(), port);
-    let head = secured.ask("SENTINEL get-master-addr-by-name mymaster");
+    let mut tls_client = TlsConnection::connect(&certificates.client(), port);
+    let head = tls_client.run("SENTINEL get-master-addr-by-name mymaster");
     assert_eq!(head.as_deref(), Some("*2"));
-    let lines: Vec<String> = (0..4).map(|_| secured.line().unwrap()).collect();
+    let lines: Vec<String> = (0..4).map(|_| tls_client.line().unwrap()).collect();
     assert_eq!(lines[3], server.port().to_string());
 }
 
 #[test]
 fn shared_settings_reach_all_nodes_and_redirects_name_the_plain_port() {
     let certificates = Certificates::new();
-    let mut cluster = Cluster::together(2, 1, &["--cluster-election-ms", "1000"]);
+    let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "1000"]);
     let peers = cluster.peers(2);
     for node in 0..2 {
         let tls = certificates.arguments(free_port());
@@ -219,15 +220,15 @@ fn shared_settings_reach_all_nodes_and_redirects_name_the_plain_port() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(follower);
     assert_eq!(
-        connection.ask("CONFIG SET maxmemory-policy allkeys-lfu"),
+        connection.run("CONFIG SET maxmemory-policy allkeys-lfu"),
         ok()
     );
     eventually("the leader has the policy", || {
         cluster.info(leader, "memory", "maxmemory_policy") == "allkeys-lfu"
     });
     assert_eq!(cluster.info(follower, "cluster", "cluster_enabled"), "0");
-    assert_eq!(connection.ask("CONFIG SET follower-mode redirect"), ok());
+    assert_eq!(connection.run("CONFIG SET follower-mode redirect"), ok());
     assert_eq!(cluster.info(follower, "cluster", "cluster_enabled"), "1");
     let moved = Value::Error(format!("MOVED 15495 {}", cluster.address(leader)));
-    assert_eq!(connection.ask("SET a 1"), moved);
+    assert_eq!(connection.run("SET a 1"), moved);
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::kit::on_each;
-use crate::kit::{Server, Value, Wire, bulk, command, error, eventually, field, integer, ok};
+use crate::kit::for_each_core_count;
+use crate::kit::{Server, TestClient, Value, bulk, command, error, eventually, field, integer, ok};
 
 fn pong() -> Value {
     Value::Simple("PONG".into())
@@ -16,28 +16,28 @@ fn descriptors(server: &Server) -> usize {
         .count()
 }
 
-fn connected(wire: &mut Wire) -> u64 {
-    let info = wire.run("INFO clients").text();
+fn connected(client: &mut TestClient) -> u64 {
+    let info = client.run("INFO clients").text();
     let count = field(&info, "connected_clients");
     count.expect("connected_clients").parse().unwrap()
 }
 
 #[test]
-fn many_come_and_go_and_nothing_is_left() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        wire.run("PING");
+fn closed_connections_leak_no_descriptors() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
+        client.run("PING");
         let before = descriptors(&server);
         for round in 0..20 {
-            let mut wires: Vec<Wire> = (0..100).map(|_| server.wire()).collect();
-            for (number, wire) in wires.iter_mut().enumerate() {
+            let mut clients: Vec<TestClient> = (0..100).map(|_| server.client()).collect();
+            for (number, client) in clients.iter_mut().enumerate() {
                 match (round + number) % 5 {
-                    0 => drop(wire.run("PING")),
+                    0 => drop(client.run("PING")),
                     // Left midway.
-                    1 => wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk"),
+                    1 => client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk"),
                     // Left with replies unread.
-                    2 => wire.send(command(&["INFO"])),
-                    3 => wire.send(command(&["SET", "k", "v"])),
+                    2 => client.send(command(&["INFO"])),
+                    3 => client.send(command(&["SET", "k", "v"])),
                     _ => {}
                 }
             }
@@ -45,143 +45,140 @@ fn many_come_and_go_and_nothing_is_left() {
         eventually("their descriptors are closed", || {
             descriptors(&server) <= before
         });
-        eventually("their places are free", || connected(&mut wire) == 1);
-        let listed = wire.run("CLIENT LIST").text();
+        eventually("their places are free", || connected(&mut client) == 1);
+        let listed = client.run("CLIENT LIST").text();
         assert_eq!(listed.lines().count(), 1, "{listed}");
     });
 }
 
 #[test]
-fn a_thousand_at_once() {
-    on_each(|server| {
-        let mut wires: Vec<Wire> = (0..1000).map(|_| server.wire()).collect();
-        for (number, wire) in wires.iter_mut().enumerate() {
-            wire.send(command(&[
+fn a_thousand_concurrent_clients_are_served() {
+    for_each_core_count(|server| {
+        let mut clients: Vec<TestClient> = (0..1000).map(|_| server.client()).collect();
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.send(command(&[
                 "SET",
                 &format!("many:{number}"),
                 &number.to_string(),
             ]));
         }
-        for wire in &mut wires {
-            assert_eq!(wire.reply(), ok());
+        for client in &mut clients {
+            assert_eq!(client.reply(), ok());
         }
-        assert_eq!(connected(&mut wires[0]), 1000);
-        for (number, wire) in wires.iter_mut().enumerate() {
-            let read = wire.run(&format!("GET many:{}", 999 - number));
+        assert_eq!(connected(&mut clients[0]), 1000);
+        for (number, client) in clients.iter_mut().enumerate() {
+            let read = client.run(&format!("GET many:{}", 999 - number));
             assert_eq!(read, bulk((999 - number).to_string()));
         }
     });
 }
 
 #[test]
-fn no_more_than_maxclients() {
-    on_each(|server| {
-        let mut wires: Vec<Wire> = (0..10).map(|_| server.wire()).collect();
-        for wire in &mut wires {
-            assert_eq!(wire.run("PING"), pong());
+fn connections_above_maxclients_are_rejected() {
+    for_each_core_count(|server| {
+        let mut clients: Vec<TestClient> = (0..10).map(|_| server.client()).collect();
+        for client in &mut clients {
+            assert_eq!(client.run("PING"), pong());
         }
-        assert_eq!(wires[0].run("CONFIG SET maxclients 10"), ok());
+        assert_eq!(clients[0].run("CONFIG SET maxclients 10"), ok());
         for _ in 0..5 {
-            let mut refused = server.wire();
+            let mut refused = server.client();
             assert_eq!(refused.reply(), error("ERR max number of clients reached"));
             refused.expect_close();
         }
-        assert_eq!(wires[9].run("PING"), pong());
-        wires.truncate(8);
+        assert_eq!(clients[9].run("PING"), pong());
+        clients.truncate(8);
         eventually("their places are free", || {
-            let mut wire = server.wire();
-            wire.try_send(b"PING\r\n") && wire.try_line().as_deref() == Some("+PONG")
+            let mut client = server.client();
+            client.try_send(b"PING\r\n") && client.try_line().as_deref() == Some("+PONG")
         });
     });
 }
 
 #[test]
-fn silent_clients_are_closed_after_the_timeout() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let mut silent = server.wire();
-        let mut midway = server.wire();
+fn idle_clients_are_closed_after_the_timeout() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
+        let mut silent = server.client();
+        let mut midway = server.client();
         silent.run("PING");
         midway.send(b"*2\r\n$3\r\n");
-        assert_eq!(wire.run("CONFIG SET timeout 1"), ok());
-        let begun = Instant::now();
-        let mut asked = begun;
-        while begun.elapsed() < Duration::from_millis(2500) {
-            let before = std::mem::replace(&mut asked, Instant::now());
+        assert_eq!(client.run("CONFIG SET timeout 1"), ok());
+        let started = Instant::now();
+        let mut sent_at = started;
+        while started.elapsed() < Duration::from_millis(2500) {
+            let before = std::mem::replace(&mut sent_at, Instant::now());
             let answered =
-                wire.try_send(b"PING\r\n") && wire.try_line().as_deref() == Some("+PONG");
+                client.try_send(b"PING\r\n") && client.try_line().as_deref() == Some("+PONG");
             if !answered {
                 // This machine stood still for as long: it was silent, too.
-                let silence = before.elapsed();
-                assert!(
-                    silence >= Duration::from_secs(1),
-                    "closed after {silence:?}"
-                );
-                wire = server.wire();
+                let idle = before.elapsed();
+                assert!(idle >= Duration::from_secs(1), "closed after {idle:?}");
+                client = server.client();
             }
             std::thread::sleep(Duration::from_millis(100));
         }
         silent.expect_close();
         midway.expect_close();
-        assert!(begun.elapsed() < Duration::from_secs(10));
+        assert!(started.elapsed() < Duration::from_secs(10));
     });
 }
 
 #[test]
 fn a_client_that_never_reads_is_closed_at_its_limit() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut client = server.client();
         assert_eq!(
-            wire.run("CONFIG SET client-output-buffer-limit normal_is_missing"),
+            client.run("CONFIG SET client-output-buffer-limit normal_is_missing"),
             {
-                let again = wire.run("CONFIG SET client-output-buffer-limit normal_is_missing");
+                let again = client.run("CONFIG SET client-output-buffer-limit normal_is_missing");
                 assert!(matches!(again, Value::Error(_)));
                 again
             }
         );
         let limit = "normal 2097152 0 0";
         assert_eq!(
-            wire.call(&["CONFIG", "SET", "client-output-buffer-limit", limit]),
+            client.call(&["CONFIG", "SET", "client-output-buffer-limit", limit]),
             ok()
         );
         let value = vec![b'v'; 1 << 20];
-        wire.call(&[&b"SET"[..], b"large", &value]);
-        let mut deaf = server.wire();
+        client.call(&[&b"SET"[..], b"large", &value]);
+        let mut non_reader = server.client();
         for _ in 0..64 {
-            if !deaf.try_send(command(&["GET", "large"])) {
+            if !non_reader.try_send(command(&["GET", "large"])) {
                 break;
             }
         }
-        eventually("it is closed", || connected(&mut wire) == 1);
-        assert!(deaf.rest().len() < 64 << 20);
-        assert!(server.said().contains("client-output-buffer-limit"));
-        assert_eq!(wire.run("PING"), pong());
+        eventually("it is closed", || connected(&mut client) == 1);
+        assert!(non_reader.read_to_end().len() < 64 << 20);
+        assert!(server.output().contains("client-output-buffer-limit"));
+        assert_eq!(client.run("PING"), pong());
     });
 }
 
 /// What a client sends and never reads the replies of does not pile up in the server.
 #[test]
-fn a_deaf_client_fills_no_memory() {
+fn a_client_that_never_reads_has_bounded_buffers() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     let value = vec![b'v'; 1 << 20];
-    wire.call(&[&b"SET"[..], b"large", &value]);
-    let mut deaf = server.wire();
+    client.call(&[&b"SET"[..], b"large", &value]);
+    let mut non_reader = server.client();
     for _ in 0..2000 {
-        deaf.send(command(&["GET", "large"]));
+        non_reader.send(command(&["GET", "large"]));
     }
     for _ in 0..20 {
         std::thread::sleep(Duration::from_millis(20));
-        let rss = wire.memory_bytes();
+        let rss = client.memory_bytes();
         assert!(rss < 300 << 20, "{rss}");
     }
 }
 
 #[test]
-fn client_knows_and_names_itself() {
-    on_each(|server| {
-        let mut one = server.wire();
-        let mut two = server.wire();
+fn client_list_shows_ids_names_and_session_state() {
+    for_each_core_count(|server| {
+        let mut one = server.client();
+        let mut two = server.client();
         let ids = [one.run("CLIENT ID").int(), two.run("CLIENT ID").int()];
         assert!(ids[0] != ids[1] && ids[0] > 0 && ids[1] > 0);
         assert_eq!(one.run("CLIENT GETNAME"), Value::Nil);
@@ -226,13 +223,13 @@ fn client_knows_and_names_itself() {
 }
 
 #[test]
-fn clients_are_killed() {
-    on_each(|server| {
-        let mut killer = server.wire();
-        let mut victims: Vec<Wire> = (0..4).map(|_| server.wire()).collect();
+fn client_kill_works_by_id_address_and_type() {
+    for_each_core_count(|server| {
+        let mut killer = server.client();
+        let mut victims: Vec<TestClient> = (0..4).map(|_| server.client()).collect();
         let ids: Vec<i64> = victims
             .iter_mut()
-            .map(|wire| wire.run("CLIENT ID").int())
+            .map(|client| client.run("CLIENT ID").int())
             .collect();
         assert_eq!(
             killer.call(&["CLIENT", "KILL", "ID", &ids[0].to_string()]),
@@ -260,39 +257,39 @@ fn clients_are_killed() {
         victims[2].expect_close();
         victims[3].expect_close();
         assert_eq!(killer.run("PING"), pong());
-        let own = killer.run("CLIENT ID").int().to_string();
+        let own_id = killer.run("CLIENT ID").int().to_string();
         assert_eq!(
-            killer.call(&["CLIENT", "KILL", "ID", &own, "SKIPME", "yes"]),
+            killer.call(&["CLIENT", "KILL", "ID", &own_id, "SKIPME", "yes"]),
             integer(0)
         );
         assert_eq!(
-            killer.call(&["CLIENT", "KILL", "ID", &own, "SKIPME", "no"]),
+            killer.call(&["CLIENT", "KILL", "ID", &own_id, "SKIPME", "no"]),
             integer(1)
         );
         killer.expect_close();
         eventually("their places are free", || {
-            connected(&mut server.wire()) == 1
+            connected(&mut server.client()) == 1
         });
     });
 }
 
 #[test]
 fn replies_can_be_turned_off() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        wire.send(command(&["CLIENT", "REPLY", "SKIP"]));
-        wire.send(command(&["SET", "a", "1"]));
-        wire.send(command(&["GET", "a"]));
-        assert_eq!(wire.reply(), bulk("1"));
-        wire.send(command(&["CLIENT", "REPLY", "OFF"]));
+    for_each_core_count(|server| {
+        let mut client = server.client();
+        client.send(command(&["CLIENT", "REPLY", "SKIP"]));
+        client.send(command(&["SET", "a", "1"]));
+        client.send(command(&["GET", "a"]));
+        assert_eq!(client.reply(), bulk("1"));
+        client.send(command(&["CLIENT", "REPLY", "OFF"]));
         for number in 0..100 {
-            wire.send(command(&["SET", &format!("off:{number}"), "x"]));
-            wire.send(command(&["GET", &format!("off:{number}")]));
+            client.send(command(&["SET", &format!("off:{number}"), "x"]));
+            client.send(command(&["GET", &format!("off:{number}")]));
         }
-        wire.send(command(&["NOSUCH"]));
-        assert!(wire.is_silent_for(Duration::from_millis(200)));
-        wire.send(command(&["CLIENT", "REPLY", "ON"]));
-        assert_eq!(wire.reply(), ok());
-        assert_eq!(wire.run("DBSIZE"), integer(101));
+        client.send(command(&["NOSUCH"]));
+        assert!(client.is_silent_for(Duration::from_millis(200)));
+        client.send(command(&["CLIENT", "REPLY", "ON"]));
+        assert_eq!(client.reply(), ok());
+        assert_eq!(client.run("DBSIZE"), integer(101));
     });
 }

@@ -6,37 +6,37 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use crate::kit::{
-    Certificates, Cluster, PATIENCE, Redis, Server, Value, Wire, bulk, eventually, free_port,
-    integer, ok, shown,
+    Certificates, Cluster, Redis, Server, TEST_TIMEOUT, TestClient, Value, bulk, eventually,
+    format_reply, free_port, integer, ok,
 };
 
 /// Runs the requests here and on Redis: a request, our reply, and theirs.
 fn expect_both(exchanges: &[(&str, &str, &str)]) {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
-    let (mut ours, mut theirs) = (server.wire(), Wire::connect(redis.port()));
+    let (mut ours, mut theirs) = (server.client(), TestClient::connect(redis.port()));
     for (request, our_reply, their_reply) in exchanges {
-        for (wire, expected) in [(&mut ours, our_reply), (&mut theirs, their_reply)] {
-            let reply = shown(&wire.run(request));
+        for (client, expected) in [(&mut ours, our_reply), (&mut theirs, their_reply)] {
+            let reply = format_reply(&client.run(request));
             assert!(reply.starts_with(expected), "{request}: {reply}");
         }
     }
 }
 
 #[test]
-fn it_announces_redis_7_4_and_its_own_name() {
+fn hello_and_info_report_redis_7_4_and_the_server_name() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
-    assert!(shown(&wire.run("HELLO")).starts_with("[server redis version 7.4.0 "));
-    assert_eq!(wire.info("redis_version"), "7.4.0");
-    assert_eq!(wire.info("server_name"), "quorate");
-    assert_eq!(wire.info("quorate_version"), env!("CARGO_PKG_VERSION"));
-    assert!(wire.run("INFO prometheus").text().contains("# TYPE "));
+    let mut client = server.client();
+    assert!(format_reply(&client.run("HELLO")).starts_with("[server redis version 7.4.0 "));
+    assert_eq!(client.info("redis_version"), "7.4.0");
+    assert_eq!(client.info("server_name"), "quorate");
+    assert_eq!(client.info("quorate_version"), env!("CARGO_PKG_VERSION"));
+    assert!(client.run("INFO prometheus").text().contains("# TYPE "));
 }
 
 #[test]
-fn missing_commands_say_that_they_are_not_supported() {
+fn unsupported_commands_reply_not_supported() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     for request in [
         "MODULE LOAD x",
         "FAILOVER",
@@ -51,18 +51,18 @@ fn missing_commands_say_that_they_are_not_supported() {
         "TS.GET k",
         "BF.ADD k v",
     ] {
-        let reply = wire.run(request).text();
+        let reply = client.run(request).text();
         assert!(reply.contains("is not supported by quorate"), "{reply}");
     }
 }
 
 #[test]
 fn writes_wait_for_the_disk_by_default() {
-    let home = tempfile::tempdir().unwrap();
-    let file = home.path().join("empty.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("empty.conf");
     std::fs::write(&file, "").unwrap();
     let server = Server::start_from(&file, 1);
-    server.wire().expect(&[
+    server.client().expect(&[
         ("CLIENT DURABILITY", "high"),
         ("CONFIG GET appendfsync", "[appendfsync always]"),
     ]);
@@ -98,12 +98,12 @@ fn defaults_and_limits_of_settings_differ() {
 #[test]
 fn there_are_always_16_databases() {
     let server = Server::start(1, &["--databases", "4"]);
-    let mut wire = server.wire();
-    wire.expect(&[
+    let mut client = server.client();
+    client.expect(&[
         ("SELECT 15", "OK"),
         ("SELECT 16", "-ERR DB index is out of range"),
     ]);
-    assert!(wire.run("CONFIG SET databases 32").is_error("ERR"));
+    assert!(client.run("CONFIG SET databases 32").is_error("ERR"));
 }
 
 #[test]
@@ -140,52 +140,57 @@ fn object_reports_accesses_only_under_a_policy_that_needs_them() {
 #[test]
 fn object_version_changes_with_the_key() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     let [first, read, written] = ["SET k a", "GET k", "APPEND k b"].map(|request| {
-        wire.run(request);
-        wire.run("OBJECT VERSION k").int()
+        client.run(request);
+        client.run("OBJECT VERSION k").int()
     });
     assert!(first == read && read != written);
 }
 
 #[test]
 fn hlen_leaves_out_expired_fields_before_they_are_removed() {
-    let home = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start_pinned("redis-8", home.path(), &[]) else {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", directory.path(), &[]) else {
         return;
     };
     let server = Server::start(1, &[]);
-    for (mut wire, length) in [(server.wire(), ":0"), (Wire::connect(redis.port()), ":1")] {
-        wire.expect(&[
+    for (mut client, length) in [
+        (server.client(), ":0"),
+        (TestClient::connect(redis.port()), ":1"),
+    ] {
+        client.expect(&[
             ("DEBUG SET-ACTIVE-EXPIRE 0", "OK"),
             ("HSETEX h PX 50 FIELDS 1 f v", ":1"),
         ]);
         eventually("the field is due", || {
-            shown(&wire.run("HTTL h FIELDS 1 f")) == "[:-2]"
+            format_reply(&client.run("HTTL h FIELDS 1 f")) == "[:-2]"
         });
-        wire.expect(&[
+        client.expect(&[
             ("HLEN h", length),
             ("EXISTS h", ":1"),
             ("DEBUG SET-ACTIVE-EXPIRE 1", "OK"),
         ]);
-        eventually("the hash is removed", || wire.run("EXISTS h") == integer(0));
+        eventually("the hash is removed", || {
+            client.run("EXISTS h") == integer(0)
+        });
     }
 }
 
 #[test]
 fn a_scan_starts_again_when_the_number_of_cores_changes() {
     let mut server = Server::start(2, &[]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     for key in 0..200 {
-        wire.run(&format!("SET {key} v"));
+        client.run(&format!("SET {key} v"));
     }
-    let mut cursor = wire.run("SCAN 0 COUNT 50").elements()[0].text();
+    let mut cursor = client.run("SCAN 0 COUNT 50").elements()[0].text();
     assert_ne!(cursor, "0");
     server.stop(libc::SIGTERM);
-    server.begin_with(5);
-    let (mut wire, mut found) = (server.wire(), 0);
+    server.launch_with_cores(5);
+    let (mut client, mut found) = (server.client(), 0);
     while cursor != "0" {
-        let reply = wire.run(&format!("SCAN {cursor}"));
+        let reply = client.run(&format!("SCAN {cursor}"));
         cursor = reply.elements()[0].text();
         found += reply.elements()[1].elements().len();
     }
@@ -193,20 +198,23 @@ fn a_scan_starts_again_when_the_number_of_cores_changes() {
 }
 
 #[test]
-fn a_random_draw_has_at_most_4_mebi_members() {
+fn random_member_commands_return_at_most_4_mebi_members() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     for request in ["SADD s a", "HSET h f v", "ZADD z 1 a"] {
-        wire.run(request);
+        client.run(request);
     }
     for command in ["SRANDMEMBER s", "HRANDFIELD h", "ZRANDMEMBER z"] {
-        assert_eq!(wire.run(&format!("{command} -1000")).elements().len(), 1000);
-        assert!(wire.run(&format!("{command} -4194305")).is_error("ERR"));
+        assert_eq!(
+            client.run(&format!("{command} -1000")).elements().len(),
+            1000
+        );
+        assert!(client.run(&format!("{command} -4194305")).is_error("ERR"));
     }
 }
 
 #[test]
-fn a_transaction_refuses_what_changes_its_connection() {
+fn a_transaction_rejects_commands_that_change_the_connection() {
     let refused = "-ERR Command not allowed inside a transaction";
     for request in [
         "AUTH default x",
@@ -221,14 +229,17 @@ fn a_transaction_refuses_what_changes_its_connection() {
 #[test]
 fn a_transaction_runs_server_commands_after_those_on_keys() {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
-    for (mut wire, sees_key) in [(server.wire(), true), (Wire::connect(redis.port()), false)] {
-        wire.expect(&[
+    for (mut client, sees_key) in [
+        (server.client(), true),
+        (TestClient::connect(redis.port()), false),
+    ] {
+        client.expect(&[
             ("MULTI", "OK"),
             ("INFO keyspace", "QUEUED"),
             ("SET k v", "QUEUED"),
         ]);
         assert_eq!(
-            wire.run("EXEC").elements()[0].text().contains("keys=1"),
+            client.run("EXEC").elements()[0].text().contains("keys=1"),
             sees_key
         );
     }
@@ -247,9 +258,13 @@ fn watching_an_absent_key_notices_removals_in_its_slot() {
 }
 
 #[test]
-fn one_watch_takes_65536_keys() {
+fn one_watch_accepts_at_most_65536_keys() {
     let server = Server::start(1, &[]);
-    let watch = |count: usize| server.wire().run(&format!("WATCH {}", "k ".repeat(count)));
+    let watch = |count: usize| {
+        server
+            .client()
+            .run(&format!("WATCH {}", "k ".repeat(count)))
+    };
     assert_eq!(watch(65_536), ok());
     assert!(watch(65_537).is_error("ERR"));
 }
@@ -268,47 +283,47 @@ fn file_names(directory: &Path) -> Vec<String> {
 #[test]
 fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
     let mut server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut client = server.client();
     for command in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
-        let before = wire.info("rdb_saves");
-        wire.run(&format!("SET {command} v"));
-        assert!(!wire.run(command).is_error(""), "{command}");
+        let before = client.info("rdb_saves");
+        client.run(&format!("SET {command} v"));
+        assert!(!client.run(command).is_error(""), "{command}");
         eventually(command, || {
-            wire.info("rdb_saves") != before && wire.info("rdb_bgsave_in_progress") == "0"
+            client.info("rdb_saves") != before && client.info("rdb_bgsave_in_progress") == "0"
         });
     }
-    wire.expect(&[("DEBUG RELOAD", "OK"), ("SET unsaved v", "OK")]);
-    wire.send("SHUTDOWN\r\n");
+    client.expect(&[("DEBUG RELOAD", "OK"), ("SET unsaved v", "OK")]);
+    client.send("SHUTDOWN\r\n");
     server.expect_stop();
     let names = file_names(server.directory());
-    let is_of_redis = |name: &String| name.ends_with(".rdb") || name.ends_with(".aof");
+    let is_redis_file = |name: &String| name.ends_with(".rdb") || name.ends_with(".aof");
     assert!(
-        !names.is_empty() && !names.iter().any(is_of_redis),
+        !names.is_empty() && !names.iter().any(is_redis_file),
         "{names:?}"
     );
-    server.begin();
-    let mut wire = server.wire();
-    assert_eq!(wire.run("DBSIZE"), integer(4));
-    assert_ne!(wire.info("rdb_changes_since_last_save"), "0");
+    server.launch();
+    let mut client = server.client();
+    assert_eq!(client.run("DBSIZE"), integer(4));
+    assert_ne!(client.info("rdb_changes_since_last_save"), "0");
 }
 
 #[test]
 fn debug_digest_is_not_that_of_redis() {
     let (server, redis) = (Server::start(1, &[]), Redis::start());
-    let [ours, theirs] = [server.wire(), Wire::connect(redis.port())].map(|mut wire| {
-        wire.run("SET k v");
-        wire.run("DEBUG DIGEST").text()
+    let [ours, theirs] = [server.client(), TestClient::connect(redis.port())].map(|mut client| {
+        client.run("SET k v");
+        client.run("DEBUG DIGEST").text()
     });
     assert!(ours.len() == theirs.len() && ours != theirs, "{ours}");
 }
 
 #[test]
 fn restore_refuses_types_that_are_not_supported() {
-    let home = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start_pinned("redis-8", home.path(), &[]) else {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", directory.path(), &[]) else {
         return;
     };
-    let (server, mut theirs) = (Server::start(1, &[]), Wire::connect(redis.port()));
+    let (server, mut theirs) = (Server::start(1, &[]), TestClient::connect(redis.port()));
     for (key, request) in [
         ("vectors", "VADD vectors VALUES 2 1 0 a"),
         ("array", "ARSET array 0 v"),
@@ -316,16 +331,16 @@ fn restore_refuses_types_that_are_not_supported() {
         assert_eq!(theirs.run(request), integer(1));
         let dump = theirs.run(&format!("DUMP {key}"));
         let reply = server
-            .wire()
+            .client()
             .call(&[b"RESTORE", key.as_bytes(), b"0", dump.bytes()]);
         assert!(reply.is_error("ERR"), "{key}: {reply:?}");
     }
 }
 
 #[test]
-fn a_following_redis_is_not_sent_published_messages() {
+fn a_redis_replica_is_not_sent_published_messages() {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
-    let [mut theirs, mut subscriber] = [(); 2].map(|()| Wire::connect(redis.port()));
+    let [mut theirs, mut subscriber] = [(); 2].map(|()| TestClient::connect(redis.port()));
     assert_eq!(
         theirs.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
         ok()
@@ -333,23 +348,23 @@ fn a_following_redis_is_not_sent_published_messages() {
     eventually("it follows", || theirs.info("master_link_status") == "up");
     subscriber.run("SUBSCRIBE channel");
     server
-        .wire()
+        .client()
         .expect(&[("PUBLISH channel lost", ":0"), ("SET after v", "OK")]);
     eventually("the write arrives", || theirs.run("GET after") == bulk("v"));
-    assert_eq!(shown(&subscriber.run("PING")), "[pong ]");
+    assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
 }
 
 #[test]
-fn a_following_redis_is_not_sent_values_of_custom_types() {
+fn a_redis_replica_is_not_sent_values_of_custom_types() {
     crate::embedded::register();
-    let (home, port, redis) = (tempfile::tempdir().unwrap(), free_port(), Redis::start());
+    let (directory, port, redis) = (tempfile::tempdir().unwrap(), free_port(), Redis::start());
     let node = quorate::Node::builder()
-        .dir(home.path())
+        .dir(directory.path())
         .cores(1)
         .port(port);
     let node = node.start().unwrap();
     node.ready().wait().unwrap();
-    let (mut ours, mut theirs) = (Wire::connect(port), Wire::connect(redis.port()));
+    let (mut ours, mut theirs) = (TestClient::connect(port), TestClient::connect(redis.port()));
     ours.expect(&[("NOTE synced one", ":1")]);
     assert_eq!(theirs.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
     eventually("it follows", || theirs.info("master_link_status") == "up");
@@ -362,7 +377,7 @@ fn a_following_redis_is_not_sent_values_of_custom_types() {
 #[test]
 fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
     let mut server = Server::start(2, &["--eventual-databases", "14"]);
-    let (mut logged, mut eventual) = (server.wire(), server.wire());
+    let (mut logged, mut eventual) = (server.client(), server.client());
     eventual.run("SELECT 14");
     eventually("it serves", || eventual.run("SET k v") == ok());
     logged.expect(&[
@@ -385,8 +400,8 @@ fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
         "{exported}"
     );
     server.stop(libc::SIGTERM);
-    server.begin();
-    let mut eventual = server.wire();
+    server.launch();
+    let mut eventual = server.client();
     eventual.run("SELECT 14");
     eventually("it serves", || !eventual.run("GET k").is_error("LOADING"));
     assert_eq!(eventual.run("GET k"), Value::Nil);
@@ -396,20 +411,20 @@ fn eventual_databases_are_outside_of_transactions_scripts_and_checkpoints() {
 fn client_pause_and_debug_act_on_one_node() {
     let cluster = Cluster::of_three(&[]);
     let (paused, other) = (cluster.follower(), cluster.leader());
-    let (mut here, mut there) = (cluster.connect(paused), cluster.connect(other));
-    assert_eq!(here.ask("CLIENT PAUSE 1000000 WRITE"), ok());
+    let (mut on_paused, mut on_leader) = (cluster.connect(paused), cluster.connect(other));
+    assert_eq!(on_paused.run("CLIENT PAUSE 1000000 WRITE"), ok());
     let mut held = cluster.connect(paused);
     held.send(b"SET k held\r\n").unwrap();
     eventually("the write waits", || {
         cluster.info(paused, "clients", "blocked_clients") == "1"
     });
-    assert_eq!(there.ask("SET k v"), ok());
-    assert_eq!(here.ask("CLIENT UNPAUSE"), ok());
+    assert_eq!(on_leader.run("SET k v"), ok());
+    assert_eq!(on_paused.run("CLIENT UNPAUSE"), ok());
     assert_eq!(held.reply().unwrap(), ok());
 
     let ids = || [paused, other].map(|node| cluster.info(node, "replication", "master_replid"));
     let before = ids();
-    assert_eq!(here.ask("DEBUG CHANGE-REPL-ID"), ok());
+    assert_eq!(on_paused.run("DEBUG CHANGE-REPL-ID"), ok());
     let after = ids();
     assert!(after[0] != before[0] && after[1] == before[1]);
 }
@@ -421,7 +436,7 @@ fn tls_1_1_is_refused_and_clients_are_sent_to_the_plain_port() {
     let args = certificates.arguments(tls_port);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
     let address = server
-        .wire()
+        .client()
         .run("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
     assert_eq!(address.elements()[1].text(), server.port().to_string());
 
@@ -429,12 +444,12 @@ fn tls_1_1_is_refused_and_clients_are_sent_to_the_plain_port() {
     let head = [22, 3, 2, 0, 45, 1, 0, 0, 41, 3, 2];
     let hello = [&head[..], &[7; 32], &[0, 0, 2, 0xc0, 0x09, 1, 0]].concat();
     let mut stream = TcpStream::connect(("127.0.0.1", tls_port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     stream.write_all(&hello).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
     assert!(
-        answer.first().is_none_or(|kind| *kind == ALERT),
-        "{answer:?}"
+        response.first().is_none_or(|kind| *kind == ALERT),
+        "{response:?}"
     );
 }

@@ -7,7 +7,7 @@ use std::sync::Once;
 use quorate::{Consistency, Node, Reply, State};
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{Server, Wire, bulk, eventually, field, free_port, integer, ok};
+use crate::kit::{Server, TestClient, bulk, eventually, field, free_port, integer, ok};
 
 /// What somebody wants to remember.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
@@ -78,8 +78,8 @@ pub fn register() {
             replica.execute([&b"DECR"[..], from])?;
             replica.execute([&b"INCR"[..], to])
         });
-        let taken = take.args(2).keys(1, 2).summary("Takes one.").register();
-        taken.unwrap();
+        let registered = take.args(2).keys(1, 2).summary("Takes one.").register();
+        registered.unwrap();
         let fail = quorate::Command::write("fail", |replica, args| match args.get(1) {
             Some(_) => replica.execute(["FAIL"]),
             None => panic!("as it should"),
@@ -98,7 +98,7 @@ pub fn register() {
 
 /// They are called as any other, and bound by the same rules.
 #[test]
-fn an_application_has_commands_of_its_own() {
+fn custom_commands_behave_like_built_in_ones() {
     register();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
@@ -106,40 +106,45 @@ fn an_application_has_commands_of_its_own() {
         let build = || Node::builder().dir(folder.path()).cores(cores).port(port);
         let node = build().start().unwrap();
         node.ready().wait().unwrap();
-        let mut wire = Wire::connect(port);
-        assert_eq!(wire.run("Take a b"), integer(1));
+        let mut client = TestClient::connect(port);
+        assert_eq!(client.run("Take a b"), integer(1));
         // Names that became known after cluster version 1 stay the application's.
-        assert_eq!(wire.run("DIGEST a"), crate::kit::Value::Nil);
-        assert_eq!(wire.run("JSON.GET a"), crate::kit::Value::Nil);
-        let wrong = wire.run("TAKE a");
+        assert_eq!(client.run("DIGEST a"), crate::kit::Value::Nil);
+        assert_eq!(client.run("JSON.GET a"), crate::kit::Value::Nil);
+        let wrong = client.run("TAKE a");
         assert!(wrong.is_error("ERR wrong number of arguments for 'take'"));
         let script = "EVAL return(redis.call('take',KEYS[1],KEYS[2])) 2 a b";
-        assert_eq!(wire.run(script), integer(2));
-        wire.run("MULTI");
-        wire.run("TAKE a b");
-        wire.run("GET a");
-        assert_eq!(wire.run("EXEC").elements(), [integer(3), bulk("-3")]);
-        assert_eq!(wire.run("COMMAND GETKEYS take x y").elements().len(), 2);
+        assert_eq!(client.run(script), integer(2));
+        client.run("MULTI");
+        client.run("TAKE a b");
+        client.run("GET a");
+        assert_eq!(client.run("EXEC").elements(), [integer(3), bulk("-3")]);
+        assert_eq!(client.run("COMMAND GETKEYS take x y").elements().len(), 2);
         assert_eq!(
-            wire.run("COMMAND INFO take").elements()[0].elements()[1],
+            client.run("COMMAND INFO take").elements()[0].elements()[1],
             integer(3)
         );
         // The application's own faults harm nobody else.
-        assert!(wire.run("FAIL").is_error("ERR the command 'fail' panicked"));
         assert!(
-            wire.run("FAIL again")
+            client
+                .run("FAIL")
+                .is_error("ERR the command 'fail' panicked")
+        );
+        assert!(
+            client
+                .run("FAIL again")
                 .is_error("ERR a command of the application cannot")
         );
 
         // The right to call it, to its keys, and to what it calls.
         let rules = "ACL SETUSER ada on nopass ~a ~b +take +decr +incr +select";
-        assert_eq!(wire.run(rules), ok());
-        let mut ada = Wire::connect(port);
+        assert_eq!(client.run(rules), ok());
+        let mut ada = TestClient::connect(port);
         assert_eq!(ada.run("AUTH ada x"), ok());
         assert_eq!(ada.run("TAKE a b"), integer(4));
         assert!(ada.run("TAKE a c").is_error("NOPERM"));
         assert!(ada.run("FAIL").is_error("NOPERM"));
-        assert_eq!(wire.run("ACL SETUSER ada -incr"), ok());
+        assert_eq!(client.run("ACL SETUSER ada -incr"), ok());
         let denied = "ERR ACL failure in script: ";
         assert!(ada.run("TAKE a b").is_error(denied));
 
@@ -147,7 +152,7 @@ fn an_application_has_commands_of_its_own() {
         let again = build().start().unwrap();
         again.ready().wait().unwrap();
         assert_eq!(
-            Wire::connect(port).run("MGET a b").elements(),
+            TestClient::connect(port).run("MGET a b").elements(),
             [bulk("-5"), bulk("4")]
         );
         assert_eq!(again.stop().wait(), Ok(()));
@@ -155,7 +160,7 @@ fn an_application_has_commands_of_its_own() {
 }
 
 #[test]
-fn an_application_and_a_server_are_one_cluster() {
+fn an_embedded_node_and_a_server_form_one_cluster() {
     register();
     let folder = tempfile::tempdir().unwrap();
     let address = format!("127.0.0.1:{}@{}", free_port(), free_port());
@@ -173,9 +178,9 @@ fn an_application_and_a_server_are_one_cluster() {
         members.iter().filter(|member| member.voter).count()
     };
     eventually("the server has a vote", || voters() == 2);
-    let mut wire = server.wire();
-    assert_eq!(wire.run("GET a"), bulk("1"));
-    assert_eq!(wire.run("SET a 2"), ok());
+    let mut client = server.client();
+    assert_eq!(client.run("GET a"), bulk("1"));
+    assert_eq!(client.run("SET a 2"), ok());
     let read = node.execute(["GET", "a"]).at(Consistency::Linearizable);
     assert_eq!(read.wait(), Ok(Reply::Bytes("2".into())));
     // The server leads from now on, and the application goes on through it.
@@ -186,7 +191,7 @@ fn an_application_and_a_server_are_one_cluster() {
     assert!(moved.is_ok(), "{moved:?}");
     eventually("the server leads", || !node.is_leader());
     assert!(node.execute(["SET", "a", "3"]).wait().unwrap().is_ok());
-    assert_eq!(wire.run("GET a"), bulk("3"));
+    assert_eq!(client.run("GET a"), bulk("3"));
 }
 
 /// The call has no session to hold it while the subscribers of the other cores are counted.
@@ -197,20 +202,20 @@ fn a_script_of_the_application_publishes_to_its_clients() {
     let builder = Node::builder().dir(folder.path()).cores(4).port(port);
     let node = builder.start().unwrap();
     node.ready().wait().unwrap();
-    let mut subscribers = [(); 6].map(|()| Wire::connect(port));
+    let mut subscribers = [(); 6].map(|()| TestClient::connect(port));
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.run("SUBSCRIBE news").elements()[2], integer(1));
     }
     let publish = "return redis.call('publish', KEYS[1], 'm')";
-    let heard = node.execute(["EVAL", publish, "1", "news"]).wait();
-    assert_eq!(heard, Ok(Reply::Int(6)));
+    let receivers = node.execute(["EVAL", publish, "1", "news"]).wait();
+    assert_eq!(receivers, Ok(Reply::Int(6)));
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.reply().elements()[2], bulk("m"));
     }
 }
 
 #[test]
-fn an_application_opens_a_port() {
+fn an_embedded_node_serves_redis_clients_on_a_port() {
     register();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
@@ -221,7 +226,7 @@ fn an_application_opens_a_port() {
         let url = format!("redis://127.0.0.1:{port}/");
         let client = redis::Client::open(url).unwrap();
         let mut redis = client.get_connection().unwrap();
-        let mut wire = Wire::connect(port);
+        let mut wire = TestClient::connect(port);
         // Both see what the other wrote, transactions and WATCH included.
         for number in 0..50 {
             let key = format!("k{number}");
@@ -241,8 +246,8 @@ fn an_application_opens_a_port() {
         assert_eq!(wire.run("GET k1"), bulk("other"));
         // Sessions and connections are clients with numbers of their own, and either ends the other.
         let session = node.session();
-        let own = session.execute(["CLIENT", "ID"]).wait().unwrap();
-        let own = own.as_int().unwrap();
+        let session_id = session.execute(["CLIENT", "ID"]).wait().unwrap();
+        let session_id = session_id.as_int().unwrap();
         let list = wire.run("CLIENT LIST").text();
         let mut ids: Vec<&str> = list
             .lines()
@@ -251,10 +256,16 @@ fn an_application_opens_a_port() {
         ids.sort_unstable();
         ids.dedup();
         assert_eq!(ids.len(), 3, "{list}");
-        assert!(list.contains(&format!("id={own} addr=embedded ")), "{list}");
+        assert!(
+            list.contains(&format!("id={session_id} addr=embedded ")),
+            "{list}"
+        );
         let info = wire.run("INFO clients").text();
         assert_eq!(field(&info, "connected_clients"), Some("3"));
-        assert_eq!(wire.run(&format!("CLIENT KILL ID {own}")), integer(1));
+        assert_eq!(
+            wire.run(&format!("CLIENT KILL ID {session_id}")),
+            integer(1)
+        );
         assert!(session.execute(["GET", "k1"]).wait().is_err());
         // What both have under way is answered, then both end.
         let other = node.session();
@@ -268,7 +279,7 @@ fn an_application_opens_a_port() {
         // The port is free again, and a client may end the node.
         let again = build().start().unwrap();
         again.ready().wait().unwrap();
-        let mut wire = Wire::connect(port);
+        let mut wire = TestClient::connect(port);
         assert_eq!(wire.run("GET kept"), bulk("1"));
         wire.send("SHUTDOWN\r\n");
         assert_eq!(again.ended().wait(), Ok(()));
@@ -296,21 +307,21 @@ fn example(name: &str) -> Command {
 /// Runs an example to its end, and returns its output.
 fn run_example(name: &str) -> String {
     let ran = example(name).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{said}");
+    let output = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{output}");
     String::from_utf8_lossy(&ran.stdout).into_owned()
 }
 
 /// It kills its processes, and fails where a cent is lost.
 #[test]
-fn the_ledger_balances() {
+fn the_ledger_example_balances() {
     run_example("ledger");
 }
 
 #[test]
-fn a_map_is_shared() {
-    let said = run_example("shared_map");
-    let mut lines: Vec<&str> = said.lines().collect();
+fn the_shared_map_example_counts_words() {
+    let output = run_example("shared_map");
+    let mut lines: Vec<&str> = output.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["a: 3", "is: 2", "rose: 3"]);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::kit::{Value, bulk, eventually, on_each, shown};
+use crate::kit::{Value, bulk, eventually, for_each_core_count, format_reply};
 
 /// Requests and their replies: `*` stands for anything, and an array is shown in brackets.
 #[rustfmt::skip]
@@ -79,7 +79,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("RESET", "RESET"), ("CLIENT GETNAME", "nil"), ("QUIT", "OK"),
 ];
 
-fn fits(text: &str, pattern: &str) -> bool {
+fn matches_pattern(text: &str, pattern: &str) -> bool {
     let Some((first, others)) = pattern.split_once('*') else {
         return text == pattern;
     };
@@ -88,25 +88,25 @@ fn fits(text: &str, pattern: &str) -> bool {
         return false;
     };
     for part in middle.split('*') {
-        let Some((_, behind)) = rest.split_once(part) else {
+        let Some((_, after)) = rest.split_once(part) else {
             return false;
         };
-        rest = behind;
+        rest = after;
     }
     rest.ends_with(last)
 }
 
 #[test]
-fn commands_answer_as_redis() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn replies_match_redis() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for (request, expected) in REQUESTS {
-            let reply = shown(&wire.run(request));
-            assert!(fits(&reply, expected), "{request}: {reply}");
+            let reply = format_reply(&wire.run(request));
+            assert!(matches_pattern(&reply, expected), "{request}: {reply}");
         }
         wire.expect_close();
         // Who waits for other nodes can be told not to.
-        let mut waiting = server.wire();
+        let mut waiting = server.client();
         let id = waiting.run("CLIENT ID").int();
         for (reason, reply) in [
             ("", ":0"),
@@ -114,9 +114,9 @@ fn commands_answer_as_redis() {
         ] {
             waiting.send("WAIT 1 0\r\n");
             let request = format!("CLIENT UNBLOCK {id} {reason}");
-            let mut control = server.wire();
+            let mut control = server.client();
             eventually("it waits", || control.run(&request).int() == 1);
-            assert_eq!(shown(&waiting.reply()), reply);
+            assert_eq!(format_reply(&waiting.reply()), reply);
         }
         assert_eq!(waiting.run("ECHO on"), bulk("on"));
     });
@@ -144,9 +144,9 @@ fn golden_requests() -> Vec<String> {
 }
 
 #[test]
-fn every_name_is_called_by_a_test() {
+fn every_command_is_called_by_a_test() {
     let server = crate::kit::Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let mut called = golden_requests();
     called.extend(REQUESTS.iter().map(|(request, _)| request.to_lowercase()));
     let called: BTreeSet<String> = called
@@ -164,7 +164,7 @@ fn every_name_is_called_by_a_test() {
         // Each container explains every subcommand.
         if let Some(container) = name.strip_suffix("|help") {
             let lines = wire.run(&format!("{container} HELP"));
-            let lines = shown(&lines).to_lowercase();
+            let lines = format_reply(&lines).to_lowercase();
             let subcommands = names
                 .iter()
                 .filter_map(|name| name.strip_prefix(&format!("{container}|")));

@@ -2,30 +2,32 @@
 
 use std::time::{Duration, Instant};
 
-use crate::kit::{Server, Value, bulk, command, eventually, field, integer, ok, on_each};
+use crate::kit::{
+    Server, Value, bulk, command, eventually, field, for_each_core_count, integer, ok,
+};
 
 /// How long the keys live that are read until they are due.
-const LIFE: Duration = Duration::from_millis(1500);
+const TTL: Duration = Duration::from_millis(1500);
 
 #[test]
-fn a_key_past_due_is_absent_at_once() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let begun = Instant::now();
+fn an_expired_key_is_invisible_immediately() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let started = Instant::now();
         for number in 0..50 {
             let key = format!("brief:{number}");
             assert_eq!(
-                wire.call(&["SET", &key, "x", "PX", &LIFE.as_millis().to_string()]),
+                wire.call(&["SET", &key, "x", "PX", &TTL.as_millis().to_string()]),
                 ok()
             );
         }
-        let (value, left) = (wire.run("GET brief:1"), wire.run("PTTL brief:2"));
+        let (value, ttl_ms) = (wire.run("GET brief:1"), wire.run("PTTL brief:2"));
         // Unless the machine stood still until they were due.
-        if begun.elapsed() < LIFE {
+        if started.elapsed() < TTL {
             assert_eq!(value, bulk("x"));
-            assert!((1..=1500).contains(&left.int()), "{left:?}");
+            assert!((1..=1500).contains(&ttl_ms.int()), "{ttl_ms:?}");
         }
-        std::thread::sleep(LIFE);
+        std::thread::sleep(TTL);
         for number in 0..50 {
             assert_eq!(wire.run(&format!("GET brief:{number}")), Value::Nil);
             assert_eq!(wire.run(&format!("TTL brief:{number}")), integer(-2));
@@ -37,9 +39,9 @@ fn a_key_past_due_is_absent_at_once() {
 }
 
 #[test]
-fn keys_nobody_asks_for_are_removed() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn active_expiry_removes_unread_keys() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for number in 0..2000 {
             wire.send(command(&[
                 "SET",
@@ -71,17 +73,17 @@ fn keys_nobody_asks_for_are_removed() {
 }
 
 #[test]
-fn an_expiry_outlives_a_restart() {
+fn a_ttl_survives_a_restart() {
     for cores in crate::kit::CORES {
         let mut server = Server::start(cores, &[]);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         wire.run("SET long x EX 1000");
         wire.run("SET brief x PX 300");
         wire.run("SET forever x");
         server.stop(libc::SIGTERM);
         std::thread::sleep(Duration::from_millis(300));
-        server.begin();
-        let mut wire = server.wire();
+        server.launch();
+        let mut wire = server.client();
         assert!((900..=1000).contains(&wire.run("TTL long").int()));
         assert_eq!(wire.run("TTL brief"), integer(-2));
         assert_eq!(wire.run("TTL forever"), integer(-1));
@@ -90,10 +92,10 @@ fn an_expiry_outlives_a_restart() {
 }
 
 #[test]
-fn fields_expire_each_by_itself() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let mut listener = server.wire();
+fn hash_fields_expire_individually() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let mut listener = server.client();
         wire.run("CONFIG SET notify-keyspace-events Eh");
         listener.run("PSUBSCRIBE __keyevent@0__:hexpired");
         for number in 0..50 {
@@ -115,9 +117,9 @@ fn fields_expire_each_by_itself() {
 
 /// Many that are due at one moment are taken out in portions.
 #[test]
-fn a_large_hash_empties_by_itself() {
+fn a_large_hash_is_deleted_when_all_fields_expire() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let at_ms = wire.run("TIME").elements()[0].text() + "900";
     for start in (0..30_000).step_by(1000) {
         let mut words = vec![
@@ -134,9 +136,9 @@ fn a_large_hash_empties_by_itself() {
 }
 
 #[test]
-fn expired_keys_stay_while_that_is_asked_for() {
+fn expired_keys_remain_while_active_expiry_is_off() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     assert_eq!(wire.run("DEBUG SET-ACTIVE-EXPIRE 0"), ok());
     wire.run("SET brief x PX 1");
     std::thread::sleep(Duration::from_millis(400));

@@ -19,15 +19,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 "#;
 
 /// A folder to build in, on a machine without git.
-struct Place(tempfile::TempDir);
+struct BuildDir(tempfile::TempDir);
 
-impl Place {
-    fn new() -> Place {
-        let place = Place(tempfile::tempdir().unwrap());
+impl BuildDir {
+    fn new() -> BuildDir {
+        let build_dir = BuildDir(tempfile::tempdir().unwrap());
         let git = "mkdir bin && printf '#!/bin/sh\\ntouch %s/git-was-run\\nexit 127\\n' \"$PWD\" >bin/git \
                    && chmod +x bin/git";
-        place.run(Command::new("sh").args(["-c", git]));
-        place
+        build_dir.run(Command::new("sh").args(["-c", git]));
+        build_dir
     }
 
     fn join(&self, name: &str) -> PathBuf {
@@ -70,12 +70,12 @@ impl Place {
         let args = ["--cores", "1", "--maxmemory", "20mb"];
         let mut node = Node::start_prepared(&binary, &data, &args, |_| {});
         let mut connection = node.connect();
-        assert_eq!(connection.ask("SET greeting hello"), ok());
+        assert_eq!(connection.run("SET greeting hello"), ok());
         assert_eq!(
-            connection.ask("EVAL return(redis.call('GET','greeting')) 0"),
+            connection.run("EVAL return(redis.call('GET','greeting')) 0"),
             bulk("hello")
         );
-        let info = connection.ask("INFO memory").text();
+        let info = connection.run("INFO memory").text();
         let used: u64 = field(&info, "used_memory").unwrap().parse().unwrap();
         assert!(used < 20 << 20, "{used}");
         node.stop();
@@ -97,23 +97,23 @@ fn readme_arguments(url: &str) -> Vec<String> {
 #[test]
 #[ignore = "for --long: it builds the crate three times"]
 fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
-    let place = Place::new();
+    let build_dir = BuildDir::new();
     // It installs the last commit, not the working tree.
     let args = readme_arguments(&format!("file://{ROOT}"));
-    place.install("from-git", &Vec::from_iter(args.iter().map(String::as_str)));
+    build_dir.install("from-git", &Vec::from_iter(args.iter().map(String::as_str)));
 
     let manifest = format!("--manifest-path={ROOT}/Cargo.toml");
-    place.cargo(&["package", "--no-verify", "--allow-dirty", &manifest]);
+    build_dir.cargo(&["package", "--no-verify", "--allow-dirty", &manifest]);
     let name = format!("quorate-{}", env!("CARGO_PKG_VERSION"));
-    place.run(Command::new("tar").args(["-xf", &format!("target/package/{name}.crate")]));
-    place.install("from-package", &["--locked", "--path", &name]);
+    build_dir.run(Command::new("tar").args(["-xf", &format!("target/package/{name}.crate")]));
+    build_dir.install("from-package", &["--locked", "--path", &name]);
 
-    fs::create_dir_all(place.join("dependent/src")).unwrap();
-    fs::write(place.join("dependent/src/main.rs"), DEPENDENT).unwrap();
+    fs::create_dir_all(build_dir.join("dependent/src")).unwrap();
+    fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT).unwrap();
     let manifest = format!(
         "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\nquorate = {{ path = '../{name}' }}\n"
     );
-    fs::write(place.join("dependent/Cargo.toml"), manifest).unwrap();
-    let said = place.cargo(&["run", "--manifest-path=dependent/Cargo.toml"]);
-    assert_eq!(said, "Some(\"hello\")\n");
+    fs::write(build_dir.join("dependent/Cargo.toml"), manifest).unwrap();
+    let output = build_dir.cargo(&["run", "--manifest-path=dependent/Cargo.toml"]);
+    assert_eq!(output, "Some(\"hello\")\n");
 }

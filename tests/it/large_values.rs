@@ -1,15 +1,15 @@
 //! Values that are sent and logged by reference.
 
-use crate::kit::{CORES, Server, bulk, command, integer, ok, on_each};
+use crate::kit::{CORES, Server, bulk, command, for_each_core_count, integer, ok};
 
 fn value(number: usize, bytes: usize) -> Vec<u8> {
     (0..bytes).map(|at| (at * 31 + number) as u8).collect()
 }
 
 #[test]
-fn replies_by_reference_keep_their_place_among_the_others() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn replies_by_reference_stay_in_order() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         let sizes = [8191, 8192, 8193, 10, 100_000, 1_000_003];
         let key = |number: usize| format!("key:{}", number % sizes.len());
         let values: Vec<Vec<u8>> = sizes
@@ -44,11 +44,11 @@ fn replies_by_reference_keep_their_place_among_the_others() {
 }
 
 #[test]
-fn a_slow_reader_gets_the_value_as_it_was() {
+fn a_slow_reader_gets_the_old_value_despite_later_writes() {
     // More than the sockets' buffers hold.
     const BYTES: usize = 20 << 20;
-    on_each(|server| {
-        let (mut wire, mut slow) = (server.wire(), server.wire());
+    for_each_core_count(|server| {
+        let (mut wire, mut slow) = (server.client(), server.client());
         let (old, new) = (value(1, BYTES), value(2, BYTES));
         let changes: [&[&[u8]]; 3] = [
             &[b"SET", b"key", &new],
@@ -74,7 +74,7 @@ fn large_writes_survive_a_kill() {
     let bytes = |number: usize| 300_000 + number;
     for cores in CORES {
         let mut server = Server::start(cores, &["--durability", "medium"]);
-        let (mut wire, pattern) = (server.wire(), value(0, bytes(2 * COUNT)));
+        let (mut wire, pattern) = (server.client(), value(0, bytes(2 * COUNT)));
         let value = |number: usize| &pattern[number..][..bytes(number)];
         for number in 0..COUNT {
             wire.send(command(&[
@@ -90,8 +90,8 @@ fn large_writes_survive_a_kill() {
         );
         assert_eq!(wire.run("WITH DURABILITY high SET last 1"), ok());
         server.kill();
-        server.begin();
-        let mut wire = server.wire();
+        server.launch();
+        let mut wire = server.client();
         for number in 0..COUNT {
             assert!(
                 wire.run(&format!("GET {number}")) == bulk(value(number)),

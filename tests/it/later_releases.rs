@@ -1,13 +1,13 @@
 //! What came with Redis 7.4, Redis 8 and Valkey 9, where a running node matters. Replies are compared in
 //! `tests/golden`.
 
-use crate::kit::{Server, Value, eventually, integer, ok, on_each};
+use crate::kit::{Server, Value, eventually, for_each_core_count, integer, ok};
 
 #[test]
 fn info_has_the_fields_of_redis_7_4() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let mut watchers = [server.wire(), server.wire(), server.wire()];
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let mut watchers = [server.client(), server.client(), server.client()];
         for (watcher, keys) in watchers.iter_mut().zip(["a b", "b c", "a"]) {
             assert_eq!(watcher.run(&format!("WATCH {keys}")), ok());
         }
@@ -42,7 +42,7 @@ fn info_has_the_fields_of_redis_7_4() {
 #[test]
 fn clients_are_killed_by_age() {
     let server = Server::start(2, &[]);
-    let (mut old, mut wire) = (server.wire(), server.wire());
+    let (mut old, mut wire) = (server.client(), server.client());
     old.run("PING");
     wire.expect(&[
         ("CLIENT KILL MAXAGE 1000", ":0"),
@@ -68,7 +68,7 @@ fn msetex_over_shards_is_atomic() {
     let keys = |round: usize| (0..8).map(move |key| format!("{round}:{key}"));
     let wins: i64 = std::thread::scope(|scope| {
         let writers = ["one", "two"].map(|value| {
-            let mut wire = server.wire();
+            let mut wire = server.client();
             scope.spawn(move || {
                 let write = |round| {
                     let mut pairs: Vec<_> =
@@ -80,7 +80,7 @@ fn msetex_over_shards_is_atomic() {
                 (0..100).map(write).sum::<i64>()
             })
         });
-        let mut reader = server.wire();
+        let mut reader = server.client();
         for round in 0..100 {
             let read = format!("MGET {}", keys(round).collect::<Vec<_>>().join(" "));
             eventually("the round is written", || {
@@ -95,7 +95,7 @@ fn msetex_over_shards_is_atomic() {
     assert_eq!(wins, 100);
     assert!(
         server
-            .wire()
+            .client()
             .info("db0")
             .starts_with("keys=800,expires=800,")
     );
@@ -104,7 +104,7 @@ fn msetex_over_shards_is_atomic() {
 #[test]
 fn key_permissions_cover_the_new_commands() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     assert_eq!(
         wire.run("ACL SETUSER u on nopass +@string %R~r* %W~w* ~all*"),
         ok()

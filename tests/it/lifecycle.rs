@@ -4,10 +4,12 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::kit::{CORES, Server, Value, Wire, bulk, command, eventually, integer, ok, program};
+use crate::kit::{
+    CORES, Server, TestClient, Value, bulk, command, eventually, integer, ok, program,
+};
 
 fn fill(server: &Server) {
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for number in 0..500 {
         wire.send(command(&[
             "SET",
@@ -44,23 +46,23 @@ fn fill(server: &Server) {
 }
 
 fn digest(server: &Server) -> Value {
-    let value = server.wire().run("DEBUG DIGEST");
+    let value = server.client().run("DEBUG DIGEST");
     assert_eq!(value.text().len(), 40, "{value:?}");
     value
 }
 
 #[test]
-fn a_signal_stops_it_and_the_data_stays() {
+fn data_survives_a_stop_by_signal() {
     for cores in CORES {
         let mut server = Server::start(cores, &[]);
         fill(&server);
         let before = digest(&server);
         for signal in [libc::SIGTERM, libc::SIGINT] {
             server.stop(signal);
-            server.begin();
+            server.launch();
             assert_eq!(digest(&server), before);
         }
-        let mut wire = server.wire();
+        let mut wire = server.client();
         assert_eq!(wire.run("DBSIZE"), integer(580));
         assert_eq!(
             wire.run("LRANGE list:3 0 1"),
@@ -72,28 +74,28 @@ fn a_signal_stops_it_and_the_data_stays() {
 }
 
 #[test]
-fn shutdown_stops_it_and_the_data_stays() {
+fn data_survives_the_shutdown_command() {
     for cores in CORES {
         for word in ["SHUTDOWN", "SHUTDOWN NOSAVE", "SHUTDOWN SAVE"] {
             let mut server = Server::start(cores, &[]);
             fill(&server);
             let before = digest(&server);
-            let mut wire = server.wire();
+            let mut wire = server.client();
             wire.send(format!("{word}\r\n"));
             wire.expect_close();
             server.expect_stop();
-            server.begin();
+            server.launch();
             assert_eq!(digest(&server), before);
         }
     }
 }
 
-fn amid(writer: usize) -> String {
+fn writer_key(writer: usize) -> String {
     format!("amid:{writer}")
 }
 
 #[test]
-fn a_stop_amid_writes_keeps_what_was_acknowledged() {
+fn a_stop_under_load_keeps_acknowledged_writes() {
     for cores in CORES {
         let mut server = Server::start(cores, &[]);
         let port = server.port();
@@ -101,10 +103,10 @@ fn a_stop_amid_writes_keeps_what_was_acknowledged() {
         std::thread::scope(|scope| {
             for (writer, acknowledged) in acknowledged.iter().enumerate() {
                 scope.spawn(move || {
-                    let mut wire = Wire::connect(port);
+                    let mut wire = TestClient::connect(port);
                     loop {
                         let next = acknowledged.load(Ordering::SeqCst).to_string();
-                        let sent = wire.try_send(command(&["SET", &amid(writer), &next]));
+                        let sent = wire.try_send(command(&["SET", &writer_key(writer), &next]));
                         if !sent || wire.try_line().as_deref() != Some("+OK") {
                             return;
                         }
@@ -113,15 +115,15 @@ fn a_stop_amid_writes_keeps_what_was_acknowledged() {
                 });
             }
             eventually("all of them write", || {
-                let has_begun = |count: &AtomicU32| count.load(Ordering::SeqCst) >= 50;
-                acknowledged.iter().all(has_begun)
+                let has_started = |count: &AtomicU32| count.load(Ordering::SeqCst) >= 50;
+                acknowledged.iter().all(has_started)
             });
             server.stop(libc::SIGTERM);
         });
-        server.begin();
+        server.launch();
         for (writer, count) in acknowledged.into_iter().enumerate() {
             let count = count.into_inner();
-            let value = server.wire().call(&["GET", &amid(writer)]).text();
+            let value = server.client().call(&["GET", &writer_key(writer)]).text();
             let value: u32 = value.parse().unwrap();
             // The last write may have happened and its reply been lost.
             assert!(value + 1 == count || value == count, "{value} of {count}");
@@ -133,7 +135,7 @@ fn a_stop_amid_writes_keeps_what_was_acknowledged() {
 fn a_stop_with_idle_and_stalled_clients_is_quick() {
     for cores in CORES {
         let mut server = Server::start(cores, &[]);
-        let mut idle: Vec<_> = (0..20).map(|_| server.wire()).collect();
+        let mut idle: Vec<_> = (0..20).map(|_| server.client()).collect();
         for (number, wire) in idle.iter_mut().enumerate() {
             if number % 2 == 0 {
                 wire.run("PING");
@@ -141,12 +143,12 @@ fn a_stop_with_idle_and_stalled_clients_is_quick() {
                 wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\n");
             }
         }
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         server.stop(libc::SIGTERM);
         assert!(
-            begun.elapsed() < Duration::from_secs(10),
+            started.elapsed() < Duration::from_secs(10),
             "{:?}",
-            begun.elapsed()
+            started.elapsed()
         );
         for wire in &mut idle {
             wire.expect_close();
@@ -155,14 +157,14 @@ fn a_stop_with_idle_and_stalled_clients_is_quick() {
 }
 
 #[test]
-fn a_checkpoint_stays_too() {
+fn data_survives_a_restart_from_a_checkpoint() {
     for cores in CORES {
         let mut server = Server::start(
             cores,
             &["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"],
         );
         fill(&server);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for round in 0..3 {
             for number in 0..200 {
                 let value = vec![b'a' + round; 10_000];
@@ -180,9 +182,9 @@ fn a_checkpoint_stays_too() {
         wire.run("SET after checkpoint");
         let before = digest(&server);
         server.stop(libc::SIGTERM);
-        server.begin();
+        server.launch();
         assert_eq!(digest(&server), before);
-        assert_eq!(server.wire().run("GET after"), bulk("checkpoint"));
+        assert_eq!(server.client().run("GET after"), bulk("checkpoint"));
     }
 }
 
@@ -195,7 +197,7 @@ fn both_log_backends_keep_the_data() {
             fill(&server);
             let before = digest(&server);
             server.stop(libc::SIGTERM);
-            server.begin();
+            server.launch();
             assert_eq!(digest(&server), before, "{backend} {durability}");
         }
     }
@@ -208,9 +210,9 @@ fn the_number_of_cores_may_change() {
     let before = digest(&server);
     for cores in [4, 3, 8, 1] {
         server.stop(libc::SIGTERM);
-        server.begin_with(cores);
+        server.launch_with_cores(cores);
         assert_eq!(digest(&server), before, "{cores} cores");
-        let mut wire = server.wire();
+        let mut wire = server.client();
         assert_eq!(wire.run("DBSIZE"), integer(580));
         assert!(wire.run("INCR restarts").int() > 0);
         wire.run("DEL restarts");
@@ -218,7 +220,7 @@ fn the_number_of_cores_may_change() {
 }
 
 #[test]
-fn what_it_says_at_its_command_line() {
+fn the_command_line_prints_help_version_and_errors() {
     let run = |args: &[&str]| Command::new(program()).args(args).output().unwrap();
     let help = run(&["--help"]);
     assert!(help.status.success());
@@ -244,7 +246,7 @@ fn a_configuration_file_is_read() {
     .unwrap();
     // The file comes first on the command line, as Redis has it.
     let server = Server::start_from(&path, 1);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     assert_eq!(
         wire.run("CONFIG GET maxclients"),
         Value::Array(vec![bulk("maxclients"), bulk("77")])

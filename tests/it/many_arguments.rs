@@ -2,7 +2,7 @@
 
 use quorate::{Node, Reply};
 
-use crate::kit::{Cluster, PATIENCE, Redis, Server, bulk, command, eventually, integer, ok};
+use crate::kit::{Cluster, Redis, Server, TEST_TIMEOUT, bulk, command, eventually, integer, ok};
 
 const COUNT: usize = 1024 * 1024 + 1;
 
@@ -12,15 +12,15 @@ fn request<'w>(head: &[&'w str], tail: &'w str) -> Vec<&'w str> {
 }
 
 #[test]
-fn they_are_bounded_by_the_query_buffer() {
+fn huge_requests_are_bounded_by_the_query_buffer() {
     let server = Server::start(1, &[]);
-    let (mut wire, exists) = (server.wire(), request(&["EXISTS"], "k"));
+    let (mut wire, exists) = (server.client(), request(&["EXISTS"], "k"));
     assert_eq!(wire.run("SET k v"), ok());
     assert_eq!(wire.call(&exists), integer(COUNT as i64));
     assert_eq!(wire.run("CONFIG SET client-query-buffer-limit 1mb"), ok());
     wire.try_send(command(&exists));
     assert!(wire.try_reply().is_none_or(|reply| reply.is_error("ERR")));
-    let stats = server.wire().run("INFO stats").text();
+    let stats = server.client().run("INFO stats").text();
     assert!(
         stats.contains("client_query_buffer_limit_disconnections:1"),
         "{stats}"
@@ -29,10 +29,10 @@ fn they_are_bounded_by_the_query_buffer() {
 
 #[test]
 #[ignore = "takes a minute"]
-fn they_work_across_shards_in_a_transaction_over_http_and_after_a_restart() {
+fn huge_requests_work_across_shards_in_multi_over_http_and_after_a_restart() {
     let port = crate::kit::free_port();
     let mut server = Server::start(5, &["--http-port", &port.to_string()]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let keys: Vec<String> = (0..COUNT).map(|number| number.to_string()).collect();
     let pairs = keys[..COUNT / 2 + 1].iter().flat_map(|key| [key, "v"]);
     let mset: Vec<&str> = ["MSET"].into_iter().chain(pairs).collect();
@@ -50,11 +50,11 @@ fn they_work_across_shards_in_a_transaction_over_http_and_after_a_restart() {
     wire.call(&request(&["RPUSH", "queued"], "x"));
     assert_eq!(wire.run("EXEC").elements(), [integer(COUNT as i64)]);
     let body = serde_json::to_string(&request(&["RPUSH", "posted"], "x")).unwrap();
-    let answer = crate::http::Client::at(port).command("", &body);
-    assert_eq!(answer.json()["result"], COUNT);
+    let response = crate::http::Client::at(port).command("", &body);
+    assert_eq!(response.json()["result"], COUNT);
     server.kill();
-    server.begin_with(3);
-    let mut wire = server.wire();
+    server.launch_with_cores(3);
+    let mut wire = server.client();
     assert_eq!(wire.run("DBSIZE"), integer(COUNT as i64 / 2 + 3));
     for list in ["queued", "posted"] {
         assert_eq!(wire.call(&["LLEN", list]), integer(COUNT as i64));
@@ -62,7 +62,7 @@ fn they_work_across_shards_in_a_transaction_over_http_and_after_a_restart() {
 }
 
 #[test]
-fn an_embedded_node_takes_them() {
+fn an_embedded_node_accepts_huge_requests() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::builder().dir(directory.path()).start().unwrap();
     node.ready().wait().unwrap();
@@ -71,8 +71,8 @@ fn an_embedded_node_takes_them() {
 }
 
 #[test]
-fn a_follower_takes_them_once_the_cluster_is_at_version_2() {
-    let mut cluster = Cluster::together(2, 1, &["--cluster-election-ms", "2000"]);
+fn a_follower_accepts_huge_requests_from_cluster_version_2() {
+    let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "2000"]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
@@ -95,35 +95,36 @@ fn a_follower_takes_them_once_the_cluster_is_at_version_2() {
         assert!(!reply.is_error("ERR"), "{reply:?}");
         matches!(reply, crate::kit::Value::Int(_))
     });
-    assert_eq!(cluster.connect(cluster.leader()).ask("SCARD s"), integer(1));
+    assert_eq!(cluster.connect(cluster.leader()).run("SCARD s"), integer(1));
 }
 
 #[test]
 #[ignore = "takes a minute"]
-fn those_of_a_followed_redis_wait_for_version_2() {
-    let mut cluster = Cluster::together(1, 1, &[]);
+fn huge_requests_from_a_redis_source_need_cluster_version_2() {
+    let mut cluster = Cluster::on_loopback(1, 1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
     cluster.start_with(0, &args, Some(("QUORATE_SPEAKS", "1")));
     let directory = tempfile::tempdir().unwrap();
-    let beside = |command: &mut std::process::Command| cluster.beside(0, command);
-    let (redis, entrance) = Redis::start_beside(&cluster.entrance(0), directory.path(), beside);
-    let follow = format!("REPLICAOF 127.0.0.1 {}", redis.port());
+    let in_namespace = |command: &mut std::process::Command| cluster.set_namespace(0, command);
+    let (redis, endpoint) =
+        Redis::start_in_namespace(&cluster.endpoint(0), directory.path(), in_namespace);
+    let replicaof = format!("REPLICAOF 127.0.0.1 {}", redis.port());
     eventually("it is told to follow", || {
-        cluster.ask(0, &follow) == Some(ok())
+        cluster.try_run(0, &replicaof) == Some(ok())
     });
     eventually("it follows", || {
         cluster.info(0, "replication", "quorate_source_phase") == "following"
     });
-    let mut source = entrance.open(PATIENCE).unwrap();
+    let mut source = endpoint.open(TEST_TIMEOUT).unwrap();
     let pushed = source.call(&request(&["RPUSH", "list"], "x")).unwrap();
     eventually("the command is dropped", || {
-        cluster.said(0).contains("at most 1048576 arguments")
+        cluster.output(0).contains("at most 1048576 arguments")
     });
-    assert_eq!(cluster.connect(0).ask("EXISTS list"), integer(0));
+    assert_eq!(cluster.connect(0).run("EXISTS list"), integer(0));
     cluster.stop(0);
     cluster.start(0, &[]);
     eventually("the full sync at version 2 brings it", || {
-        cluster.ask(0, "LLEN list").as_ref() == Some(&pushed)
+        cluster.try_run(0, "LLEN list").as_ref() == Some(&pushed)
     });
 }

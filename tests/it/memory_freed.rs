@@ -1,6 +1,8 @@
 //! The first write after memory was freed, or its limit raised, is not refused.
 
-use crate::kit::{Cluster, Connection, PATIENCE, Value, eventually, field, integer, ok, on_each};
+use crate::kit::{
+    Cluster, Connection, TEST_TIMEOUT, Value, eventually, field, for_each_core_count, integer, ok,
+};
 
 /// Makes 24 MB of data, as 6,000 keys or as one hash: enough elements to be freed on another thread.
 fn fill(connection: &mut Connection, is_hash: bool) {
@@ -15,7 +17,7 @@ fn fill(connection: &mut Connection, is_hash: bool) {
 
 /// Sets the limit below the size of the data, and waits until it refuses writes.
 fn exhaust(connection: &mut Connection) {
-    let info = connection.ask("INFO memory").text();
+    let info = connection.run("INFO memory").text();
     let data: u64 = field(&info, "used_memory_dataset")
         .unwrap()
         .parse()
@@ -23,11 +25,11 @@ fn exhaust(connection: &mut Connection) {
     assert!(data > 20_000_000);
     let limit = data - 2_000_000;
     assert_eq!(
-        connection.ask(&format!("CONFIG SET maxmemory {limit}")),
+        connection.run(&format!("CONFIG SET maxmemory {limit}")),
         ok()
     );
     eventually("memory is full", || {
-        connection.ask("SET a 1").is_error("OOM")
+        connection.run("SET a 1").is_error("OOM")
     });
 }
 
@@ -43,15 +45,15 @@ fn check(connection: &mut Connection, release: &str, write: &[&str], expected: V
         Some(&expected),
         "after {release}: {replies:?}"
     );
-    assert_eq!(connection.ask("CONFIG SET maxmemory 0"), ok());
-    assert_eq!(connection.ask("SET a 1"), ok());
-    assert_eq!(connection.ask("FLUSHALL"), ok());
+    assert_eq!(connection.run("CONFIG SET maxmemory 0"), ok());
+    assert_eq!(connection.run("SET a 1"), ok());
+    assert_eq!(connection.run("FLUSHALL"), ok());
 }
 
 #[test]
-fn on_a_single_node() {
-    on_each(|server| {
-        let connection = &mut Connection::open(server.port(), PATIENCE).unwrap();
+fn freed_memory_is_usable_immediately_on_a_single_node() {
+    for_each_core_count(|server| {
+        let connection = &mut Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         check(connection, "FLUSHALL SYNC", &["SET a 1"], ok());
         let script = "EVAL return(redis.call('incr','n')) 0";
         check(connection, "FLUSHDB", &[script], integer(1));
@@ -66,7 +68,7 @@ fn on_a_single_node() {
 }
 
 #[test]
-fn through_a_follower() {
+fn freed_memory_is_usable_immediately_through_a_follower() {
     let cluster = Cluster::of_three(&["--cluster-election-ms", "2000", "--durability", "low"]);
     let connection = &mut cluster.connect(cluster.follower());
     check(connection, "FLUSHALL", &["SET a 1"], ok());
@@ -82,8 +84,8 @@ fn through_a_follower() {
     };
     set_all("1");
     eventually("memory is full", || {
-        connection.ask("SET a 1").is_error("OOM")
+        connection.run("SET a 1").is_error("OOM")
     });
     set_all("1gb");
-    assert_eq!(connection.ask("SET a 1"), ok());
+    assert_eq!(connection.run("SET a 1"), ok());
 }

@@ -2,7 +2,7 @@
 
 use crate::http::Client;
 use crate::kit::{
-    Cluster, Connection, PATIENCE, Redis, Server, bulk, eventually, free_port, integer, ok,
+    Cluster, Connection, Redis, Server, TEST_TIMEOUT, bulk, eventually, free_port, integer, ok,
 };
 
 /// A new leader does not know at once which voters are missing.
@@ -11,7 +11,7 @@ const NO_ELECTIONS: [&str; 2] = ["--cluster-election-ms", "2000"];
 /// A write at `all` is refused while a voter is starved of CPU.
 fn write_to_all(connection: &mut Connection, line: &str) {
     eventually("all voters answer", || {
-        let reply = connection.ask(line);
+        let reply = connection.run(line);
         assert!(reply == ok() || reply.is_error("NOREPLICAS"), "{reply:?}");
         reply == ok()
     });
@@ -19,13 +19,13 @@ fn write_to_all(connection: &mut Connection, line: &str) {
 
 fn set_minimum(connection: &mut Connection, level: &str) {
     let line = format!("CONFIG SET min-durability {level}");
-    assert_eq!(connection.ask(&line), ok());
+    assert_eq!(connection.run(&line), ok());
 }
 
 /// Waits until it is known that a voter is missing, and checks each way to write to `key` at `low`.
 fn expect_refusals(connection: &mut Connection, key: &str) {
     eventually("the voter is missed", || {
-        connection.ask(&format!("DEL {key}")).is_error("NOREPLICAS")
+        connection.run(&format!("DEL {key}")).is_error("NOREPLICAS")
     });
     for lines in [
         "CONFIG SET appendfsync no; SET % v",
@@ -36,19 +36,19 @@ fn expect_refusals(connection: &mut Connection, key: &str) {
         "MSET % v {%}:2 v",
     ] {
         let lines = lines.replace('%', key);
-        let replies = lines.split("; ").map(|line| connection.ask(line));
+        let replies = lines.split("; ").map(|line| connection.run(line));
         let reply = replies.reduce(|_, last| last).unwrap();
         assert!(reply.is_error("NOREPLICAS"), "{lines}: {reply:?}");
     }
-    assert_eq!(connection.ask("CLIENT DURABILITY"), bulk("all"));
-    assert_eq!(connection.ask(&format!("EXISTS {key}")), integer(0));
+    assert_eq!(connection.run("CLIENT DURABILITY"), bulk("all"));
+    assert_eq!(connection.run(&format!("EXISTS {key}")), integer(0));
 }
 
 #[test]
-fn it_binds_every_route_through_every_node() {
+fn min_durability_applies_to_every_write_path_on_every_node() {
     let args = ["--durability", "low", "--eventual-databases", "15"];
     let args = [&args[..], &NO_ELECTIONS].concat();
-    let mut cluster = Cluster::together(3, 1, &args).with_cores(&[3, 2, 1]);
+    let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[3, 2, 1]);
     let (peers, ports) = (cluster.peers(3), [(); 3].map(|()| free_port()));
     for (node, port) in ports.iter().enumerate() {
         cluster.start(
@@ -58,33 +58,33 @@ fn it_binds_every_route_through_every_node() {
     }
     cluster.wait_for_all(3);
     let mut admin = cluster.connect(0);
-    assert_eq!(admin.ask("RPUSH list a"), integer(1));
+    assert_eq!(admin.run("RPUSH list a"), integer(1));
     set_minimum(&mut admin, "all");
     write_to_all(&mut admin, "WITH DURABILITY low SET accepted v");
     cluster.kill(2);
     for (node, port) in ports[..2].iter().enumerate() {
         let mut connection = cluster.connect(node);
         expect_refusals(&mut connection, "k");
-        assert!(connection.ask("BLPOP list 1").is_error("NOREPLICAS"));
+        assert!(connection.run("BLPOP list 1").is_error("NOREPLICAS"));
         assert_eq!(cluster.info(node, "server", "durability"), "all");
         // HTTP uses the sessions of the embedding API.
-        let http = Client::beside(&cluster.entrance(node), *port);
-        let refused = http.ask_with("PUT /v1/keys/k?durability=low", b"v");
+        let http = Client::in_namespace_of(&cluster.endpoint(node), *port);
+        let refused = http.request_with_body("PUT /v1/keys/k?durability=low", b"v");
         assert_eq!(refused.json()["code"], "NOREPLICAS");
-        assert_eq!(connection.ask("SELECT 15"), ok());
-        eventually("an eventual write", || connection.ask("SET k v") == ok());
+        assert_eq!(connection.run("SELECT 15"), ok());
+        eventually("an eventual write", || connection.run("SET k v") == ok());
     }
-    assert_eq!(admin.ask("ACL SETUSER app off"), ok());
+    assert_eq!(admin.run("ACL SETUSER app off"), ok());
     set_minimum(&mut admin, "high");
-    assert_eq!(admin.ask("SET k v"), ok());
-    assert_eq!(admin.ask("CLIENT DURABILITY"), bulk("high"));
+    assert_eq!(admin.run("SET k v"), ok());
+    assert_eq!(admin.run("CLIENT DURABILITY"), bulk("high"));
 }
 
 #[test]
-fn it_binds_writes_for_another_group() {
+fn min_durability_applies_to_writes_for_another_group() {
     let args = [["--durability", "low"], NO_ELECTIONS].concat();
-    let mut cluster = Cluster::together(4, 1, &args);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(4, 1, &args);
+    cluster.bootstrap(1);
     let first = cluster.address(0);
     for node in 1..4 {
         cluster.start(node, &["--join", &first, "--join-as", "learner"]);
@@ -92,56 +92,60 @@ fn it_binds_writes_for_another_group() {
     let learners = [1, 2, 3].map(|node| cluster.address(node)).join(" ");
     let split = format!("RAFT SPLIT {learners} SLOT 8192");
     let mut connection = cluster.connect(0);
-    eventually("the split", || connection.ask(&split) == ok());
+    eventually("the split", || connection.run(&split) == ok());
     // The slot of `a` is in the new group.
-    eventually("the new group", || connection.ask("DEL a") == integer(0));
+    eventually("the new group", || connection.run("DEL a") == integer(0));
     set_minimum(&mut connection, "all");
     eventually("its members have the minimum", || {
         (1..4).all(|node| cluster.info(node, "server", "durability") == "all")
     });
     cluster.kill(3);
     expect_refusals(&mut connection, "a");
-    assert_eq!(connection.ask("SET b v"), ok());
+    assert_eq!(connection.run("SET b v"), ok());
     set_minimum(&mut cluster.connect(1), "low");
-    eventually("a write at low", || connection.ask("SET a v") == ok());
+    eventually("a write at low", || connection.run("SET a v") == ok());
 }
 
 #[test]
-fn it_binds_the_writes_of_a_followed_redis() {
+fn min_durability_applies_to_writes_from_a_redis_source() {
     let mut cluster = Cluster::of_three(&NO_ELECTIONS);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let home = tempfile::tempdir().unwrap();
-    let beside = |command: &mut std::process::Command| cluster.beside(0, command);
-    let (redis, entrance) = Redis::start_beside(&cluster.entrance(0), home.path(), beside);
-    let (mut source, mut admin) = (entrance.open(PATIENCE).unwrap(), cluster.connect(leader));
+    let temp_dir = tempfile::tempdir().unwrap();
+    let in_namespace = |command: &mut std::process::Command| cluster.set_namespace(0, command);
+    let (redis, endpoint) =
+        Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), in_namespace);
+    let (mut source, mut admin) = (
+        endpoint.open(TEST_TIMEOUT).unwrap(),
+        cluster.connect(leader),
+    );
     set_minimum(&mut admin, "all");
     write_to_all(&mut admin, "FLUSHALL");
     assert_eq!(
-        admin.ask(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
+        admin.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
     );
-    assert_eq!(source.ask("INCR count"), integer(1));
-    eventually("the first write", || admin.ask("GET count") == bulk("1"));
+    assert_eq!(source.run("INCR count"), integer(1));
+    eventually("the first write", || admin.run("GET count") == bulk("1"));
     cluster.kill(follower);
     eventually("the voter is missed", || {
-        admin.ask("SCRIPT LOAD return(1)").is_error("NOREPLICAS")
+        admin.run("SCRIPT LOAD return(1)").is_error("NOREPLICAS")
     });
-    assert_eq!(source.ask("INCR count"), integer(2));
+    assert_eq!(source.run("INCR count"), integer(2));
     eventually("replication fails", || {
-        (0..3).any(|node| cluster.said(node).contains("NOREPLICAS"))
+        (0..3).any(|node| cluster.output(node).contains("NOREPLICAS"))
     });
-    assert_eq!(admin.ask("GET count"), bulk("1"));
+    assert_eq!(admin.run("GET count"), bulk("1"));
     set_minimum(&mut admin, "high");
-    eventually("the second write", || admin.ask("GET count") == bulk("2"));
+    eventually("the second write", || admin.run("GET count") == bulk("2"));
 }
 
 #[test]
-fn it_survives_a_restart() {
+fn min_durability_survives_a_restart() {
     let mut server = Server::start(2, &["--durability", "low"]);
-    assert_eq!(server.wire().run("CONFIG SET min-durability all"), ok());
+    assert_eq!(server.client().run("CONFIG SET min-durability all"), ok());
     server.kill();
-    server.begin();
-    let mut wire = server.wire();
+    server.launch();
+    let mut wire = server.client();
     assert_eq!(wire.run("CLIENT DURABILITY"), bulk("all"));
     assert_eq!(wire.run("CONFIG GET durability").elements()[1], bulk("low"));
     assert_eq!(wire.run("SET k v"), ok());
@@ -149,21 +153,21 @@ fn it_survives_a_restart() {
 
 /// A node of release d9f6588 would stop at a setting that it does not know.
 #[test]
-fn it_waits_for_cluster_version_3() {
-    let mut cluster = Cluster::together(2, 1, &[]);
+fn min_durability_needs_cluster_version_3() {
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--min-durability", "all"];
     cluster.start(0, &args);
     cluster.start_with(1, &args[..2], Some(("QUORATE_SPEAKS", "2")));
     cluster.wait_for_all(2);
     let mut connection = cluster.connect(0);
-    let refused = format!("{:?}", connection.ask("CONFIG SET min-durability all"));
+    let refused = format!("{:?}", connection.run("CONFIG SET min-durability all"));
     assert!(refused.contains("needs cluster version 3"), "{refused}");
-    assert_eq!(connection.ask("CLIENT DURABILITY"), bulk("high"));
+    assert_eq!(connection.run("CLIENT DURABILITY"), bulk("high"));
     cluster.stop(1);
     cluster.start(1, &[]);
     eventually("version 3", || {
-        connection.ask("CONFIG SET min-durability all") == ok()
+        connection.run("CONFIG SET min-durability all") == ok()
     });
-    assert_eq!(connection.ask("CLIENT DURABILITY"), bulk("all"));
+    assert_eq!(connection.run("CLIENT DURABILITY"), bulk("all"));
 }

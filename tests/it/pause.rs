@@ -2,35 +2,40 @@
 
 use std::time::Duration;
 
-use crate::kit::{Server, Value, Wire, bulk, error, eventually, field, integer, ok, on_each};
+use crate::kit::{
+    Server, TestClient, Value, bulk, error, eventually, field, for_each_core_count, integer, ok,
+};
 
 /// For as long as a pause of a test may last that is ended by hand.
-const LONG: &str = "600000";
+const LONG_PAUSE_MS: &str = "600000";
 
-fn blocked(wire: &mut Wire) -> String {
+fn blocked(wire: &mut TestClient) -> String {
     let info = wire.run("INFO clients").text();
     field(&info, "blocked_clients").unwrap().to_string()
 }
 
 #[test]
 fn a_pause_holds_back_writes_until_it_ends() {
-    on_each(|server| {
-        let mut control = server.wire();
+    for_each_core_count(|server| {
+        let mut control = server.client();
         control.run("SET k old");
-        let mut queued = server.wire();
+        let mut queued = server.client();
         queued.run("MULTI");
         queued.run("SET k transaction");
-        assert_eq!(control.run(&format!("CLIENT PAUSE {LONG} WRITE")), ok());
+        assert_eq!(
+            control.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE")),
+            ok()
+        );
         // A shorter one takes nothing back.
         assert_eq!(control.run("CLIENT PAUSE 1 WRITE"), ok());
-        let mut writers: Vec<Wire> = (0..8).map(|_| server.wire()).collect();
+        let mut writers: Vec<TestClient> = (0..8).map(|_| server.client()).collect();
         for (number, writer) in writers.iter_mut().enumerate() {
             writer.send(format!("GET k\r\nINCR n\r\nSET own:{number} x\r\nPING\r\n"));
             assert_eq!(writer.reply(), bulk("old"));
         }
         queued.send("EXEC\r\n");
-        let mut leveled = server.wire();
-        leveled.send("WITH DURABILITY low INCR n\r\n");
+        let mut with_durability = server.client();
+        with_durability.send("WITH DURABILITY low INCR n\r\n");
         eventually("all of them wait", || blocked(&mut control) == "10");
         assert!(control.run("CLIENT LIST").text().contains(" flags=b "));
         assert_eq!(
@@ -38,14 +43,14 @@ fn a_pause_holds_back_writes_until_it_ends() {
             Value::Array(vec![bulk("old"), Value::Nil])
         );
         // One that goes away meanwhile leaves nothing behind.
-        let mut gone = server.wire();
-        gone.send("INCR n\r\n");
+        let mut disconnecting = server.client();
+        disconnecting.send("INCR n\r\n");
         eventually("it waits, too", || blocked(&mut control) == "11");
-        drop(gone);
+        drop(disconnecting);
         eventually("it is gone", || blocked(&mut control) == "10");
         assert_eq!(control.run("CLIENT UNPAUSE"), ok());
         assert_eq!(queued.reply(), Value::Array(vec![ok()]));
-        leveled.reply().int();
+        with_durability.reply().int();
         for writer in &mut writers {
             writer.reply().int();
             assert_eq!(writer.reply(), ok());
@@ -57,12 +62,12 @@ fn a_pause_holds_back_writes_until_it_ends() {
 }
 
 #[test]
-fn a_pause_of_all_ends_by_itself() {
-    on_each(|server| {
-        let mut control = server.wire();
+fn pause_all_ends_at_its_timeout() {
+    for_each_core_count(|server| {
+        let mut control = server.client();
         assert_eq!(control.run("CLIENT PAUSE 300"), ok());
         // In Redis, too, nothing is exempt: this is answered after the pause.
-        assert_eq!(server.wire().run("PING"), Value::Simple("PONG".into()));
+        assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
         assert_eq!(blocked(&mut control), "0");
         let arity =
             "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.";
@@ -84,11 +89,11 @@ fn a_pause_of_all_ends_by_itself() {
 }
 
 #[test]
-fn keys_that_are_due_stay_while_writes_are_paused() {
+fn expired_keys_are_not_removed_while_writes_are_paused() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     wire.run("SET brief x PX 50");
-    wire.run(&format!("CLIENT PAUSE {LONG} WRITE"));
+    wire.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE"));
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(wire.run("EXISTS brief"), integer(0));
     assert_eq!(wire.run("DBSIZE"), integer(1));
@@ -97,9 +102,9 @@ fn keys_that_are_due_stay_while_writes_are_paused() {
 }
 
 #[test]
-fn a_shutdown_that_is_none_stops_nothing() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn an_invalid_shutdown_does_not_stop_the_server() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         let syntax = error("ERR syntax error");
         for request in [
             "SHUTDOWN FOO",
@@ -117,16 +122,16 @@ fn a_shutdown_that_is_none_stops_nothing() {
 }
 
 #[test]
-fn a_shutdown_saves_where_it_is_told_to() {
+fn shutdown_saves_only_on_request() {
     for (words, saved) in [("SAVE NOW", true), ("NOSAVE FORCE", false), ("", false)] {
         let mut server = Server::start(2, &["--core-list", ""]);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         wire.run("SET k v");
         wire.send(format!("SHUTDOWN {words}\r\n"));
         wire.expect_close();
         server.expect_stop();
-        server.begin();
-        let mut wire = server.wire();
+        server.launch();
+        let mut wire = server.client();
         assert_eq!(wire.run("GET k"), bulk("v"));
         let info = wire.run("INFO raft").text();
         let has_checkpoint = field(&info, "raft_checkpoint_index") != Some("0");
@@ -135,9 +140,9 @@ fn a_shutdown_saves_where_it_is_told_to() {
 }
 
 #[test]
-fn a_checkpoint_may_follow_another() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn back_to_back_save_commands_each_write_a_checkpoint() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("DEBUG SLEEP 0");
         wire.run("SET k v");
         let rewriting = Value::Simple("Background append only file rewriting started".into());

@@ -3,15 +3,17 @@
 use std::io::Write;
 use std::time::Duration;
 
-use crate::kit::{Server, Value, Wire, bulk, command, error, integer, ok, on_each};
+use crate::kit::{
+    Server, TestClient, Value, bulk, command, error, for_each_core_count, integer, ok,
+};
 
 #[test]
 fn a_request_may_be_split_at_every_byte() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         let mut bytes = command(&["SET", "split", "a value"]);
         bytes.extend(command(&["GET", "split"]));
         bytes.extend(b"ECHO \"in line\"\r\n");
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for at in 1..bytes.len() {
             wire.send(&bytes[..at]);
             // Long enough that the server sees two pieces, most of the time.
@@ -26,8 +28,8 @@ fn a_request_may_be_split_at_every_byte() {
     });
 }
 
-fn values_of(server: &Server, sizes: &[usize]) {
-    let mut wire = server.wire();
+fn round_trip_values(server: &Server, sizes: &[usize]) {
+    let mut wire = server.client();
     for (number, &size) in sizes.iter().enumerate() {
         let value: Vec<u8> = (0..size).map(|at| (at * 31 + number) as u8).collect();
         let key = format!("value:{number}");
@@ -42,7 +44,7 @@ fn values_of(server: &Server, sizes: &[usize]) {
 }
 
 #[test]
-fn values_from_nothing_to_64_mb() {
+fn values_from_0_to_64_mb_round_trip() {
     const MIB: usize = 1 << 20;
     let sizes = [
         0,
@@ -69,21 +71,21 @@ fn values_from_nothing_to_64_mb() {
         17 * MIB,
         64 * MIB,
     ];
-    on_each(|server| values_of(&server, &sizes));
+    for_each_core_count(|server| round_trip_values(&server, &sizes));
 }
 
 #[test]
 #[ignore = "long: moves two gigabytes"]
 fn a_value_of_512_mb() {
     let mut server = Server::start(4, &["--durability", "high"]);
-    values_of(&server, &[512 << 20]);
+    round_trip_values(&server, &[512 << 20]);
     server.stop(libc::SIGTERM);
 }
 
 #[test]
 fn an_argument_above_512_mb_is_refused() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     wire.send(b"*2\r\n$4\r\nECHO\r\n$536870913\r\n");
     assert_eq!(
         wire.reply(),
@@ -95,7 +97,7 @@ fn an_argument_above_512_mb_is_refused() {
 #[test]
 fn a_client_that_reads_late_gets_all_replies_in_order() {
     const COUNT: usize = 100_000;
-    on_each(|server| {
+    for_each_core_count(|server| {
         let mut requests = Vec::new();
         for number in 0..COUNT {
             let key = format!("late:{}", number % 1000);
@@ -105,12 +107,12 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
                 requests.extend(command(&["ECHO", &number.to_string()]));
             }
         }
-        let mut wire = server.wire();
+        let mut wire = server.client();
         let mut writer = wire.writer();
         let sending = std::thread::spawn(move || writer.write_all(&requests).unwrap());
         // Another client is served meanwhile.
         std::thread::sleep(Duration::from_millis(300));
-        assert_eq!(server.wire().run("PING"), Value::Simple("PONG".into()));
+        assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
         for number in 0..COUNT {
             let expected = if number % 3 == 0 {
                 ok()
@@ -130,9 +132,9 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
 /// More replies than any socket's buffers hold: the server must wait, not lose or pile up.
 #[test]
 fn large_replies_wait_for_a_client_that_reads_late() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         let value = vec![b'v'; 1 << 20];
-        let mut wire = server.wire();
+        let mut wire = server.client();
         assert_eq!(wire.call(&[&b"SET"[..], b"large", &value]), ok());
         for _ in 0..64 {
             wire.send(command(&["GET", "large"]));
@@ -146,8 +148,8 @@ fn large_replies_wait_for_a_client_that_reads_late() {
 }
 
 #[test]
-fn a_client_that_stalls_midway_holds_nobody_up() {
-    on_each(|server| {
+fn a_stalled_request_blocks_no_other_client() {
+    for_each_core_count(|server| {
         let stalls: [&[u8]; 6] = [
             b"*",
             b"*3\r\n$3\r\nSET",
@@ -156,15 +158,15 @@ fn a_client_that_stalls_midway_holds_nobody_up() {
             b"SET half",
             b"*2\r\n$4\r\nECHO\r\n$536870912\r\n",
         ];
-        let mut stalled: Vec<Wire> = stalls
+        let mut stalled: Vec<TestClient> = stalls
             .iter()
             .map(|bytes| {
-                let mut wire = server.wire();
+                let mut wire = server.client();
                 wire.send(bytes);
                 wire
             })
             .collect();
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for number in 0..200 {
             assert_eq!(wire.call(&["SET", &format!("free:{number}"), "x"]), ok());
         }
@@ -177,15 +179,15 @@ fn a_client_that_stalls_midway_holds_nobody_up() {
 }
 
 #[test]
-fn a_pipeline_is_answered_after_the_client_has_said_all() {
-    on_each(|server| {
+fn a_pipeline_is_answered_after_a_half_close() {
+    for_each_core_count(|server| {
         for count in [1, 100, 20_000] {
             let mut requests = Vec::new();
             for number in 0..count {
                 requests.extend(command(&["SET", &format!("half:{number}"), "x"]));
                 requests.extend(command(&["GET", &format!("half:{number}")]));
             }
-            let mut wire = server.wire();
+            let mut wire = server.client();
             let mut writer = wire.writer();
             let sending = std::thread::spawn(move || {
                 writer.write_all(&requests).unwrap();
@@ -197,21 +199,21 @@ fn a_pipeline_is_answered_after_the_client_has_said_all() {
             sending.join().unwrap();
             wire.expect_close();
         }
-        assert_eq!(server.wire().run("DBSIZE"), integer(20_000));
+        assert_eq!(server.client().run("DBSIZE"), integer(20_000));
     });
 }
 
 /// What a client that sends everything at once and reads nothing until it closed its half gets.
 #[test]
-fn half_closed_before_anything_is_read() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn replies_arrive_if_the_client_half_closes_before_reading() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         let mut requests = Vec::new();
         for _ in 0..3000 {
             requests.extend(command(&["ECHO", "0123456789"]));
         }
         wire.send(&requests);
-        wire.finish();
+        wire.shutdown_write();
         std::thread::sleep(Duration::from_millis(200));
         for _ in 0..3000 {
             assert_eq!(wire.reply(), bulk("0123456789"));
@@ -241,9 +243,9 @@ fn malformed_input_gets_redis_error_and_a_close() {
         (&long_count, "too big mbulk count string"),
         (&long_length, "too big bulk count string"),
     ];
-    on_each(|server| {
+    for_each_core_count(|server| {
         for (bytes, text) in cases {
-            let mut wire = server.wire();
+            let mut wire = server.client();
             // What came before is answered.
             wire.send(b"PING\r\n");
             wire.send(command(&["SET", "before", "1"]));
@@ -252,14 +254,14 @@ fn malformed_input_gets_redis_error_and_a_close() {
             assert_eq!(wire.reply(), error(&format!("ERR Protocol error: {text}")));
             wire.expect_close();
         }
-        assert_eq!(server.wire().run("PING"), Value::Simple("PONG".into()));
+        assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
     });
 }
 
 #[test]
-fn odd_input_that_redis_takes() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn unusual_input_is_handled_as_in_redis() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.send(b"*0\r\n*-1\r\n\r\n   \r\n\n");
         wire.send(b"ping\r\nPiNg\n");
         wire.send(b"ECHO \"a\\x41\\n\\\"b\" \r\nECHO 'it\\'s'\r\nECHO \"\"\r\n");
@@ -283,14 +285,14 @@ fn odd_input_that_redis_takes() {
 
 #[test]
 fn inline_commands_and_others_share_a_pipeline() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         let mut requests = Vec::new();
         for number in 0..50 {
             requests.extend(format!("SET 'key {number}' {number}\r\n\r\n").into_bytes());
             requests.extend(command(&["GET", &format!("key {number}")]));
             requests.extend(format!("GET \"key {number}\"\n").into_bytes());
         }
-        let mut wire = server.wire();
+        let mut wire = server.client();
         wire.send(&requests);
         for number in 0..50 {
             let value = bulk(number.to_string());
@@ -300,7 +302,7 @@ fn inline_commands_and_others_share_a_pipeline() {
 }
 
 #[test]
-fn random_bytes_never_hurt() {
+fn random_bytes_do_not_crash_the_server() {
     use rand::{Rng, RngExt, SeedableRng};
     let server = Server::start(1, &[]);
     for seed in 0..200 {
@@ -310,12 +312,12 @@ fn random_bytes_never_hurt() {
         if seed % 2 == 0 {
             bytes.splice(0..0, *b"*3\r\n$3\r\nSET\r\n$");
         }
-        let mut wire = server.wire();
+        let mut wire = server.client();
         wire.try_send(&bytes);
-        let _ = wire.shut_if_open();
-        wire.rest();
+        let _ = wire.try_shutdown_write();
+        wire.read_to_end();
         assert_eq!(
-            server.wire().run("PING"),
+            server.client().run("PING"),
             Value::Simple("PONG".into()),
             "seed {seed}"
         );
@@ -323,9 +325,9 @@ fn random_bytes_never_hurt() {
 }
 
 #[test]
-fn resp3_has_its_own_shapes() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn resp3_replies_use_resp3_types() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         assert_eq!(
             wire.run("HELLO 4"),
             error("NOPROTO unsupported protocol version")
@@ -360,13 +362,13 @@ fn resp3_has_its_own_shapes() {
 
 #[test]
 fn quit_answers_then_closes() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.send(command(&["SET", "last", "word"]));
         wire.send(command(&["QUIT"]));
         wire.send(command(&["SET", "last", "never"]));
         assert_eq!(wire.replies(2), [ok(), ok()]);
         wire.expect_close();
-        assert_eq!(server.wire().run("GET last"), bulk("word"));
+        assert_eq!(server.client().run("GET last"), bulk("word"));
     });
 }

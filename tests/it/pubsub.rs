@@ -3,19 +3,22 @@
 
 use std::time::Duration;
 
-use crate::kit::{Server, Wire, bulk, command, eventually, field, integer, ok, on_each, shown};
+use crate::kit::{
+    Server, TestClient, bulk, command, eventually, field, for_each_core_count, format_reply,
+    integer, ok,
+};
 
 /// Sends lines in one piece. Answers as many replies and messages as are expected.
-fn says(wire: &mut Wire, lines: &[&str], expected: &[&str]) {
+fn exchange(wire: &mut TestClient, lines: &[&str], expected: &[&str]) {
     wire.send(lines.join("\r\n") + "\r\n");
     for line in expected {
-        assert_eq!(shown(&wire.reply()), *line, "{lines:?}");
+        assert_eq!(format_reply(&wire.reply()), *line, "{lines:?}");
     }
 }
 
 /// A connection that listens to these channels.
-fn listener(server: &Server, channels: &str) -> Wire {
-    let mut wire = server.wire();
+fn subscribe(server: &Server, channels: &str) -> TestClient {
+    let mut wire = server.client();
     wire.send(format!("SUBSCRIBE {channels}\r\n"));
     wire.replies(channels.split(' ').count() as i64);
     wire
@@ -26,13 +29,13 @@ fn message(channel: &str, text: &str) -> String {
 }
 
 #[test]
-fn who_listens_in_resp2_does_little_else() {
+fn a_resp2_subscriber_may_run_only_pubsub_commands() {
     const REFUSED: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
                            this context";
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         let refused = |name: &str| format!("-ERR Can't execute '{name}': {REFUSED}");
-        says(
+        exchange(
             &mut wire,
             &[
                 "SUBSCRIBE a b a",
@@ -51,7 +54,7 @@ fn who_listens_in_resp2_does_little_else() {
                 &refused("config|get"),
             ],
         );
-        says(
+        exchange(
             &mut wire,
             &["HELLO 3", "nosuch", "UNSUBSCRIBE", "GET x", "UNSUBSCRIBE q"],
             &[
@@ -64,7 +67,7 @@ fn who_listens_in_resp2_does_little_else() {
             ],
         );
         // A pattern and a shard channel count by themselves; RESET ends it all.
-        says(
+        exchange(
             &mut wire,
             &["PSUBSCRIBE a*", "SSUBSCRIBE s", "RESET", "GET x", "QUIT"],
             &[
@@ -77,25 +80,25 @@ fn who_listens_in_resp2_does_little_else() {
         );
         wire.expect_close();
         eventually("nobody listens", || {
-            server.wire().run("PUBSUB NUMPAT") == integer(0)
+            server.client().run("PUBSUB NUMPAT") == integer(0)
         });
     });
 }
 
 #[test]
-fn in_resp3_messages_stand_between_replies() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn resp3_pushes_are_interleaved_with_replies() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("HELLO 3");
         // One at a time: on several cores the count comes back from them.
-        says(&mut wire, &["SUBSCRIBE a"], &[">[subscribe a :1]"]);
-        says(
+        exchange(&mut wire, &["SUBSCRIBE a"], &[">[subscribe a :1]"]);
+        exchange(
             &mut wire,
             &["PSUBSCRIBE a* ?"],
             &[">[psubscribe a* :2]", ">[psubscribe ? :3]"],
         );
         wire.send("PUBLISH a m\r\nGET x\r\n");
-        let mut all: Vec<String> = wire.replies(5).iter().map(shown).collect();
+        let mut all: Vec<String> = wire.replies(5).iter().map(format_reply).collect();
         all.sort();
         let expected = [
             ":3",
@@ -105,15 +108,15 @@ fn in_resp3_messages_stand_between_replies() {
             "nil",
         ];
         assert_eq!(all, expected);
-        says(&mut wire, &["UNSUBSCRIBE z"], &[">[unsubscribe z :3]"]);
+        exchange(&mut wire, &["UNSUBSCRIBE z"], &[">[unsubscribe z :3]"]);
     });
 }
 
 /// What is pipelined has the effects that it has one by one.
 #[test]
-fn a_pipeline_listens_and_leaves_in_order() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn pipelined_subscribes_and_publishes_apply_in_order() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("HELLO 3");
         let lines = [
             "SET x 1",
@@ -129,7 +132,7 @@ fn a_pipeline_listens_and_leaves_in_order() {
             "PUBLISH b 3",
         ];
         wire.send(lines.join("\r\n") + "\r\n");
-        let all: Vec<String> = wire.replies(12).iter().map(shown).collect();
+        let all: Vec<String> = wire.replies(12).iter().map(format_reply).collect();
         let (messages, replies): (Vec<&String>, Vec<&String>) =
             all.iter().partition(|line| line.starts_with('>'));
         let expected = ["OK", ":0", ":1", ":0", "1", "[b :1 b :1]", "RESET", ":0"];
@@ -145,11 +148,11 @@ fn a_pipeline_listens_and_leaves_in_order() {
 }
 
 #[test]
-fn a_transaction_publishes_once_it_is_carried_out() {
-    on_each(|server| {
-        let mut other = listener(&server, "a");
-        let mut wire = server.wire();
-        says(
+fn a_transaction_publishes_only_on_exec() {
+    for_each_core_count(|server| {
+        let mut other = subscribe(&server, "a");
+        let mut wire = server.client();
+        exchange(
             &mut wire,
             &["MULTI", "PUBLISH a no", "DISCARD"],
             &["OK", "QUEUED", "OK"],
@@ -163,28 +166,28 @@ fn a_transaction_publishes_once_it_is_carried_out() {
             "EXEC",
         ];
         let replies = ["OK", "QUEUED", "QUEUED", "QUEUED", "QUEUED"];
-        says(&mut wire, &lines, &replies);
+        exchange(&mut wire, &lines, &replies);
         // Its own message stands behind the whole reply, and not in the midst of it.
-        assert_eq!(shown(&wire.reply()), "[[subscribe a :1] OK :2 v]");
-        assert_eq!(shown(&wire.reply()), message("a", "x"));
-        assert_eq!(shown(&other.reply()), message("a", "x"));
+        assert_eq!(format_reply(&wire.reply()), "[[subscribe a :1] OK :2 v]");
+        assert_eq!(format_reply(&wire.reply()), message("a", "x"));
+        assert_eq!(format_reply(&other.reply()), message("a", "x"));
     });
 }
 
 /// Many listeners on all cores, several publishers with deep pipelines: each listener gets each publisher's
 /// messages in order, once for each way in which it listens.
 #[test]
-fn everybody_hears_in_the_publishers_order() {
+fn subscribers_receive_messages_in_publisher_order() {
     const PUBLISHERS: usize = 3;
     const MESSAGES: usize = 1000;
-    on_each(|server| {
-        let mut listeners: Vec<Wire> = (0..8).map(|_| listener(&server, "a b")).collect();
-        for listener in &mut listeners[..4] {
-            listener.run("PSUBSCRIBE a*");
+    for_each_core_count(|server| {
+        let mut subscribers: Vec<TestClient> = (0..8).map(|_| subscribe(&server, "a b")).collect();
+        for subscriber in &mut subscribers[..4] {
+            subscriber.run("PSUBSCRIBE a*");
         }
         std::thread::scope(|scope| {
             for publisher in 0..PUBLISHERS {
-                let mut wire = server.wire();
+                let mut wire = server.client();
                 scope.spawn(move || {
                     let mut requests = Vec::new();
                     for number in 0..MESSAGES {
@@ -197,18 +200,19 @@ fn everybody_hears_in_the_publishers_order() {
                     }
                 });
             }
-            for (at, listener) in listeners.iter_mut().enumerate() {
-                let ways = if at < 4 { 2 } else { 1 };
+            for (at, subscriber) in subscribers.iter_mut().enumerate() {
+                let subscriptions = if at < 4 { 2 } else { 1 };
                 scope.spawn(move || {
                     let mut next = [[0; 2]; PUBLISHERS];
-                    for _ in 0..ways * PUBLISHERS * MESSAGES {
-                        let message = listener.reply();
+                    for _ in 0..subscriptions * PUBLISHERS * MESSAGES {
+                        let message = subscriber.reply();
                         let parts = message.elements();
                         let text = parts.last().unwrap().text();
                         let (publisher, number) = text.split_once(':').unwrap();
-                        let way = &mut next[publisher.parse::<usize>().unwrap()][parts.len() - 3];
-                        assert_eq!(number.parse(), Ok(*way), "{message:?}");
-                        *way += 1;
+                        let expected =
+                            &mut next[publisher.parse::<usize>().unwrap()][parts.len() - 3];
+                        assert_eq!(number.parse(), Ok(*expected), "{message:?}");
+                        *expected += 1;
                     }
                 });
             }
@@ -218,24 +222,27 @@ fn everybody_hears_in_the_publishers_order() {
 
 /// Whoever hears of a write reads it, also where both came in one pipeline.
 #[test]
-fn a_message_comes_behind_what_its_publisher_wrote() {
-    on_each(|server| {
-        let (mut hears, mut reads, mut writes) =
-            (listener(&server, "a"), server.wire(), server.wire());
+fn a_message_is_delivered_after_the_publishers_writes() {
+    for_each_core_count(|server| {
+        let (mut subscriber, mut reader, mut writer) =
+            (subscribe(&server, "a"), server.client(), server.client());
         for number in 0..200 {
-            writes.send(format!("SET key:{number} new\r\nPUBLISH a {number}\r\n"));
-            assert_eq!(shown(&hears.reply()), message("a", &number.to_string()));
-            assert_eq!(reads.run(&format!("GET key:{number}")), bulk("new"));
-            assert_eq!(writes.replies(2), [ok(), integer(1)]);
+            writer.send(format!("SET key:{number} new\r\nPUBLISH a {number}\r\n"));
+            assert_eq!(
+                format_reply(&subscriber.reply()),
+                message("a", &number.to_string())
+            );
+            assert_eq!(reader.run(&format!("GET key:{number}")), bulk("new"));
+            assert_eq!(writer.replies(2), [ok(), integer(1)]);
         }
     });
 }
 
 /// One that does not read is closed at its limit; the publisher and the other listeners go on.
 #[test]
-fn a_slow_listener_holds_nobody_up() {
-    on_each(|server| {
-        let mut control = server.wire();
+fn a_slow_subscriber_blocks_no_other_client() {
+    for_each_core_count(|server| {
+        let mut control = server.client();
         let limit = [
             "CONFIG",
             "SET",
@@ -243,37 +250,40 @@ fn a_slow_listener_holds_nobody_up() {
             "pubsub 1mb 0 0",
         ];
         assert_eq!(control.call(&limit), ok());
-        let (_slow, mut quick) = (listener(&server, "a"), listener(&server, "a"));
+        let (_slow, mut quick) = (subscribe(&server, "a"), subscribe(&server, "a"));
         let text = "x".repeat(100_000);
-        let mut heard = 2;
+        let mut receivers = 2;
         // More than the limit and the kernel's buffers hold.
         for sent in 0..2000 {
             let reply = control.call(&["PUBLISH", "a", &text]).int();
-            assert!(reply == heard || reply == 1, "{reply} of {heard} at {sent}");
-            heard = reply;
-            assert_eq!(shown(&quick.reply()), message("a", &text));
-            if heard == 1 {
+            assert!(
+                reply == receivers || reply == 1,
+                "{reply} of {receivers} at {sent}"
+            );
+            receivers = reply;
+            assert_eq!(format_reply(&quick.reply()), message("a", &text));
+            if receivers == 1 {
                 break;
             }
         }
-        assert_eq!(heard, 1, "the slow one stays");
+        assert_eq!(receivers, 1, "the slow one stays");
         let stats = control.run("INFO stats").text();
         let closed = field(&stats, "client_output_buffer_limit_disconnections");
         assert_eq!(closed, Some("1"));
         // A message that is larger than the limit closes whoever would get it.
         let large = "x".repeat(2 << 20);
         control.call(&["PUBLISH", "a", &large]);
-        assert!(quick.rest().is_empty());
+        assert!(quick.read_to_end().is_empty());
     });
 }
 
 #[test]
-fn what_is_known_of_listeners() {
-    on_each(|server| {
-        let (mut first, second) = (listener(&server, "a b"), listener(&server, "a"));
+fn pubsub_info_and_client_list_report_subscriptions() {
+    for_each_core_count(|server| {
+        let (mut first, second) = (subscribe(&server, "a b"), subscribe(&server, "a"));
         first.run("PSUBSCRIBE a*");
         first.run("SSUBSCRIBE s");
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for (line, expected) in [
             ("PUBSUB CHANNELS", "[a b]"),
             ("PUBSUB CHANNELS [b-c]", "[b]"),
@@ -282,7 +292,7 @@ fn what_is_known_of_listeners() {
             ("PUBSUB SHARDCHANNELS", "[s]"),
             ("PUBSUB SHARDNUMSUB s a", "[s :1 a :0]"),
         ] {
-            assert_eq!(shown(&wire.run(line)), expected, "{line}");
+            assert_eq!(format_reply(&wire.run(line)), expected, "{line}");
         }
         let info = wire.run("INFO").text();
         for (name, value) in [
@@ -303,27 +313,27 @@ fn what_is_known_of_listeners() {
         // Whoever goes, in whatever way, is not counted any more.
         drop(second);
         eventually("the one that left is forgotten", || {
-            shown(&wire.run("PUBSUB NUMSUB a")) == "[a :1]"
+            format_reply(&wire.run("PUBSUB NUMSUB a")) == "[a :1]"
         });
         assert_eq!(wire.run("CLIENT KILL TYPE pubsub"), integer(1));
         first.expect_close();
         eventually("so is the one that was closed", || {
-            shown(&wire.run("PUBSUB CHANNELS")) == "[]"
+            format_reply(&wire.run("PUBSUB CHANNELS")) == "[]"
         });
         assert_eq!(wire.run("PUBLISH a x"), integer(0));
     });
 }
 
 #[test]
-fn changes_of_keys_are_told() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let mut hears = server.wire();
-        hears.run("PSUBSCRIBE __key*__:*");
-        let mut expect = |wire: &mut Wire, line: &str, events: &[&str]| {
+fn keyspace_notifications_are_published() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let mut subscriber = server.client();
+        subscriber.run("PSUBSCRIBE __key*__:*");
+        let mut expect = |wire: &mut TestClient, line: &str, events: &[&str]| {
             wire.run(line);
             // Several keys are changed on several cores.
-            let mut told: Vec<String> = hears
+            let mut received: Vec<String> = subscriber
                 .replies(events.len() as i64)
                 .iter()
                 .map(|message| {
@@ -336,8 +346,8 @@ fn changes_of_keys_are_told() {
                     )
                 })
                 .collect();
-            told.sort();
-            assert_eq!(told, events, "{line}");
+            received.sort();
+            assert_eq!(received, events, "{line}");
         };
         wire.run("SET quiet 1");
         wire.run("CONFIG SET notify-keyspace-events KEA");
@@ -371,18 +381,18 @@ fn changes_of_keys_are_told() {
         expect(&mut wire, "SETNX z 1", &["event@3__:set z"]);
         wire.run("CONFIG SET notify-keyspace-events KE");
         wire.run("DEL z");
-        assert!(hears.is_silent_for(Duration::from_millis(50)));
-        let shown = wire.run("CONFIG GET notify-keyspace-events");
-        assert_eq!(shown.elements()[1], bulk("KE"));
+        assert!(subscriber.is_silent_for(Duration::from_millis(50)));
+        let setting = wire.run("CONFIG GET notify-keyspace-events");
+        assert_eq!(setting.elements()[1], bulk("KE"));
     });
 }
 
 #[test]
-fn who_monitors_sees_what_others_ask() {
-    on_each(|server| {
-        let mut monitor = server.wire();
+fn monitor_shows_other_clients_commands() {
+    for_each_core_count(|server| {
+        let mut monitor = server.client();
         assert_eq!(monitor.run("MONITOR"), ok());
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for line in [
             "SET a \"x\\n\\\"\"",
             "SELECT 2",
@@ -411,18 +421,18 @@ fn who_monitors_sees_what_others_ask() {
                 time.split_once('.').is_some_and(|(_, us)| us.len() == 6),
                 "{time}"
             );
-            let (begin, behind) = rest.split_once("127.0.0.1:").unwrap();
-            let behind = behind.trim_start_matches(|c: char| c.is_ascii_digit());
-            assert_eq!(format!("{begin}ADDR{behind}"), expected);
+            let (before, after) = rest.split_once("127.0.0.1:").unwrap();
+            let after = after.trim_start_matches(|c: char| c.is_ascii_digit());
+            assert_eq!(format!("{before}ADDR{after}"), expected);
         }
         let listed = wire.run("CLIENT LIST").text();
         assert!(listed.contains(" flags=O "), "{listed}");
         // Once nobody does any more, nothing is shown.
         assert_eq!(
-            shown(&monitor.run("GET a")),
+            format_reply(&monitor.run("GET a")),
             "-ERR Replica can't interact with the keyspace"
         );
-        let reset = eventually_reset(&mut monitor);
+        let reset = reset_monitor(&mut monitor);
         assert_eq!(reset, "RESET");
         wire.run("PING");
         assert!(monitor.is_silent_for(Duration::from_millis(50)));
@@ -430,7 +440,7 @@ fn who_monitors_sees_what_others_ask() {
 }
 
 /// Leaves the monitor; lines that were on their way come before.
-fn eventually_reset(monitor: &mut Wire) -> String {
+fn reset_monitor(monitor: &mut TestClient) -> String {
     monitor.send("RESET\r\n");
     loop {
         let text = monitor.reply().text();

@@ -2,19 +2,21 @@
 
 use std::collections::HashSet;
 
-use crate::kit::{Server, Value, Wire, command, error, field, integer, ok, on_each};
+use crate::kit::{
+    Server, TestClient, Value, command, error, field, for_each_core_count, integer, ok,
+};
 
 /// As many of this command in one pipeline.
-fn many(wire: &mut Wire, words: &str, count: usize) -> Vec<Value> {
+fn repeat(wire: &mut TestClient, words: &str, count: usize) -> Vec<Value> {
     let words: Vec<&str> = words.split(' ').collect();
     wire.send(command(&words).repeat(count));
     wire.replies(count as i64)
 }
 
 #[test]
-fn random_reads_of_one_moment_differ() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn random_reads_in_one_pipeline_differ() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for number in 0..50 {
             wire.run(&format!("SET key:{number} v"));
             wire.run(&format!("SADD s m:{number}"));
@@ -27,9 +29,9 @@ fn random_reads_of_one_moment_differ() {
             "ZRANDMEMBER z",
             "RANDOMKEY",
         ] {
-            let drawn = many(&mut wire, read, 400);
-            let drawn: HashSet<String> = drawn.iter().map(Value::text).collect();
-            assert!(drawn.len() > 25, "{read}: {drawn:?}");
+            let samples = repeat(&mut wire, read, 400);
+            let samples: HashSet<String> = samples.iter().map(Value::text).collect();
+            assert!(samples.len() > 25, "{read}: {samples:?}");
             // Behind a write of the same connection, and in transactions without one.
             let pipeline = [
                 &command(&["SET", "key:1", "w"])[..],
@@ -38,18 +40,18 @@ fn random_reads_of_one_moment_differ() {
                 &command(&["EXEC"]),
             ];
             wire.send(pipeline.concat());
-            let drawn = wire.replies(103).pop().unwrap();
-            let drawn: HashSet<String> = drawn.elements().iter().map(Value::text).collect();
-            assert!(drawn.len() > 15, "{read}: {drawn:?}");
+            let samples = wire.replies(103).pop().unwrap();
+            let samples: HashSet<String> = samples.elements().iter().map(Value::text).collect();
+            assert!(samples.len() > 15, "{read}: {samples:?}");
         }
     });
 }
 
 #[test]
-fn reads_alone_count_as_hits_and_misses() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let counts = |wire: &mut Wire| {
+fn only_reads_count_as_hits_and_misses() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let counts = |wire: &mut TestClient| {
             let info = wire.run("INFO stats").text();
             ["keyspace_hits", "keyspace_misses"].map(|name| field(&info, name).unwrap().to_string())
         };
@@ -69,7 +71,7 @@ fn reads_alone_count_as_hits_and_misses() {
 #[test]
 fn a_pattern_that_takes_too_long_is_refused() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let (key, class) = ("a".repeat(200_000), "bcdefghij".repeat(2000));
     wire.call(&["SADD", "s", &key]);
     wire.call(&["SET", &key, "v"]);
@@ -86,7 +88,7 @@ fn a_pattern_that_takes_too_long_is_refused() {
 }
 
 /// The names of the commands in the slow log, the newest first.
-fn slow(wire: &mut Wire) -> Vec<String> {
+fn slowlog_commands(wire: &mut TestClient) -> Vec<String> {
     let entries = wire.run("SLOWLOG GET 100");
     let names = entries.elements().iter().map(|entry| {
         let arguments = &entry.elements()[3];
@@ -97,8 +99,8 @@ fn slow(wire: &mut Wire) -> Vec<String> {
 
 #[test]
 fn the_slow_log_misses_nothing() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         // Nothing that follows adds or finds 100,000 members within a millisecond.
         wire.run("CONFIG SET slowlog-log-slower-than 1000");
         let members: Vec<String> = (0..100_000).map(|number| format!("m:{number}")).collect();
@@ -110,39 +112,39 @@ fn the_slow_log_misses_nothing() {
                     .collect::<Vec<_>>(),
             )
         };
-        let (add, look) = (with(&["SADD", "s"]), with(&["SMISMEMBER", "s"]));
+        let (add, lookup) = (with(&["SADD", "s"]), with(&["SMISMEMBER", "s"]));
         let count = |names: &[String], name: &str| names.iter().filter(|one| *one == name).count();
         for _ in 0..3 {
             wire.send(&add);
             wire.reply();
-            wire.send(&look);
+            wire.send(&lookup);
             wire.reply();
         }
         wire.run("SPOP s 99000");
-        let names = slow(&mut wire);
+        let names = slowlog_commands(&mut wire);
         let counts = ["sadd", "smismember", "spop"].map(|name| count(&names, name));
         assert_eq!(counts, [3, 3, 1]);
         // A transaction's commands are there by themselves.
         wire.send([&command(&["MULTI"])[..], &add, &command(&["EXEC"])].concat());
         wire.replies(3);
-        let names = slow(&mut wire);
+        let names = slowlog_commands(&mut wire);
         assert_eq!(count(&names, "sadd"), 4, "{names:?}");
         assert!(!names.iter().any(|name| name.contains("exec")), "{names:?}");
         // Everything is slow where the threshold says so, and no secret is kept.
         wire.run("CONFIG SET slowlog-log-slower-than 0");
         wire.run("SLOWLOG RESET");
-        many(&mut wire, "GET nothing", 20);
+        repeat(&mut wire, "GET nothing", 20);
         wire.run("AUTH secret");
-        assert_eq!(count(&slow(&mut wire), "get"), 20);
+        assert_eq!(count(&slowlog_commands(&mut wire), "get"), 20);
         let entries = format!("{:?}", wire.run("SLOWLOG GET 100"));
         assert!(!entries.contains("secret"), "{entries}");
     });
 }
 
 #[test]
-fn what_redis_has_and_quorate_not_yet_is_no_typing_mistake() {
+fn an_unsupported_redis_command_is_not_reported_as_unknown() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let missing = error("ERR the command 'failover' is not supported by quorate");
     assert_eq!(wire.run("FAILOVER"), missing);
     wire.run("MULTI");

@@ -9,7 +9,7 @@ use std::process::Command;
 use quorate::config::is_secret;
 
 use crate::http::Client;
-use crate::kit::{Node, eventually, free_port, ok, program, run_to_end, shown};
+use crate::kit::{Node, eventually, format_reply, free_port, ok, program, run_to_exit};
 
 /// Part of every secret here.
 const SECRET: &str = "s3cret";
@@ -62,11 +62,11 @@ fn a_running_node_shows_no_secret() {
     });
     let mut connection = node.connect();
     eventually("the node takes writes", || {
-        connection.ask("AUTH s3cret") == ok() && connection.ask("FLUSHALL") == ok()
+        connection.run("AUTH s3cret") == ok() && connection.run("FLUSHALL") == ok()
     });
-    let mut output = shown(&connection.ask("AUTH alice s3cret-wrong"));
-    let settings = connection.ask("CONFIG GET *");
-    output += &shown(&settings);
+    let mut output = format_reply(&connection.run("AUTH alice s3cret-wrong"));
+    let settings = connection.run("CONFIG GET *");
+    output += &format_reply(&settings);
     let names = settings
         .elements()
         .iter()
@@ -75,12 +75,13 @@ fn a_running_node_shows_no_secret() {
     let names = Vec::from_iter(names.filter(|name| is_secret(name.as_bytes())));
     assert!(names.contains(&"discover".into()) && names.contains(&"masterauth".into()));
     for name in names {
-        output += &shown(&connection.ask(&format!("CONFIG SET {name} x://me:s3cret@host/a")));
+        output +=
+            &format_reply(&connection.run(&format!("CONFIG SET {name} x://me:s3cret@host/a")));
     }
-    assert_eq!(connection.ask("CONFIG SET requirepass s3cret"), ok());
-    assert_eq!(connection.ask("ACL SETUSER bob on >s3cret-bob"), ok());
+    assert_eq!(connection.run("CONFIG SET requirepass s3cret"), ok());
+    assert_eq!(connection.run("ACL SETUSER bob on >s3cret-bob"), ok());
     assert_eq!(
-        connection.ask(&format!("REPLICAOF 127.0.0.1 {closed}")),
+        connection.run(&format!("REPLICAOF 127.0.0.1 {closed}")),
         ok()
     );
     for line in [
@@ -93,11 +94,11 @@ fn a_running_node_shows_no_secret() {
     }
     // A URL in the place of the host. The slow log has arguments as they were sent.
     assert_eq!(
-        connection.ask("CONFIG SET slowlog-log-slower-than -1"),
+        connection.run("CONFIG SET slowlog-log-slower-than -1"),
         ok()
     );
     assert_eq!(
-        connection.ask("REPLICAOF redis://:s3cret@127.0.0.1 1"),
+        connection.run("REPLICAOF redis://:s3cret@127.0.0.1 1"),
         ok()
     );
     eventually("the refusal", || node.output().contains("not a URL"));
@@ -111,15 +112,15 @@ fn a_running_node_shows_no_secret() {
         "CLIENT LIST",
         "RAFT PEERS",
     ] {
-        let reply = connection.ask(line);
+        let reply = connection.run(line);
         assert!(!reply.is_error(""), "{line}: {reply:?}");
-        output += &format!("\n{}", shown(&reply));
+        output += &format!("\n{}", format_reply(&reply));
     }
-    let client = Client::at(http).with("Authorization", "Bearer s3cret");
+    let client = Client::at(http).with_header("Authorization", "Bearer s3cret");
     for path in ["/metrics", "/healthz", "/readyz", "/"] {
-        let answer = client.ask(&format!("GET {path}"));
-        assert_eq!(answer.status, 200, "{path}");
-        output += &answer.text();
+        let response = client.request(&format!("GET {path}"));
+        assert_eq!(response.status, 200, "{path}");
+        output += &response.text();
     }
     expect_no_secret(&output);
     expect_no_secret(&node.stop());
@@ -136,13 +137,13 @@ fn an_invalid_discovery_source_is_not_quoted() {
     ] {
         let folder = tempfile::tempdir().unwrap();
         let args = ["--cores", "1", "--expect", "1", "--discover", source];
-        let ended = run_to_end(folder.path(), free_port(), &args);
+        let exit = run_to_exit(folder.path(), free_port(), &args);
         assert!(
-            ended.output.contains("invalid discover source 1: "),
+            exit.output.contains("invalid discover source 1: "),
             "{}",
-            ended.output
+            exit.output
         );
-        expect_no_secret(&ended.output);
+        expect_no_secret(&exit.output);
     }
 }
 

@@ -29,12 +29,12 @@ fn write_log(log_mb: usize, mut run: impl FnMut(&[&str])) {
 #[test]
 fn replay_holds_a_bounded_part_of_the_log() {
     let mut server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     write_log(LOG_MB, |command| assert!(!wire.call(command).is_error("")));
     for cores in [4, 1] {
         server.stop(libc::SIGTERM);
-        server.begin_with(cores);
-        let mut wire = server.wire();
+        server.launch_with_cores(cores);
+        let mut wire = server.client();
         assert_eq!(wire.run("GET scripts"), bulk(LOG_MB.to_string()));
         assert_eq!(wire.run("SET after replay"), ok());
         let info = wire.run("INFO memory").text();

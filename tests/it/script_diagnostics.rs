@@ -1,9 +1,9 @@
 //! `MONITOR` and `SLOWLOG` show every command as it was typed, and what scripts call.
 
-use crate::kit::{Server, Value, Wire, bulk, ok, on_each, shown};
+use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, format_reply, ok};
 
 /// The next line without its time, and with `client` for an address.
-fn monitored(monitor: &mut Wire) -> String {
+fn monitored(monitor: &mut TestClient) -> String {
     let line = monitor.reply().text();
     let (source, command) = line.split_once("] ").unwrap();
     let (db, source) = source.split_once('[').unwrap().1.split_once(' ').unwrap();
@@ -16,7 +16,7 @@ fn monitor_shows_a_script_and_then_its_calls() {
     const CALLS: &str = "redis.call('Get',KEYS[1]) redis.call('select',3) redis.call('ping')";
     for cores in [1, 5] {
         let server = Server::start(cores, &["--eventual-databases", "15"]);
-        let (mut wire, mut monitor) = (server.wire(), server.wire());
+        let (mut wire, mut monitor) = (server.client(), server.client());
         let sha = wire.call(&["SCRIPT", "LOAD", CALLS]).text();
         let library = format!(
             "#!lua name=l\nredis.register_function{{function_name='f', flags={{'no-writes'}}, \
@@ -55,8 +55,8 @@ fn monitor_shows_a_script_and_then_its_calls() {
 /// Unlike in Redis, calls are shown when the script is applied: after what was queued or pipelined with it.
 #[test]
 fn monitor_shows_the_calls_of_a_queued_script_after_exec() {
-    on_each(|server| {
-        let (mut wire, mut monitor) = (server.wire(), server.wire());
+    for_each_core_count(|server| {
+        let (mut wire, mut monitor) = (server.client(), server.client());
         assert_eq!(monitor.run("MONITOR"), ok());
         for line in ["MULTI", "EVAL redis.call('incr','n') 0", "EXEC"] {
             wire.run(line);
@@ -84,7 +84,7 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
             "0",
         ];
         let server = Server::start(cores, &settings);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         assert_eq!(wire.run("CLIENT SETNAME me"), ok());
         assert_eq!(wire.run("SLOWLOG RESET"), ok());
         let mut expected: Vec<String> = vec!["[SLOWLOG RESET]".into()];
@@ -106,7 +106,10 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
             .rev()
             .map(Value::elements)
             .collect();
-        let found: Vec<String> = entries.iter().map(|entry| shown(&entry[3])).collect();
+        let found: Vec<String> = entries
+            .iter()
+            .map(|entry| format_reply(&entry[3]))
+            .collect();
         assert_eq!(found, expected, "{cores} cores");
         for entry in entries {
             assert!(entry[4].text().starts_with("127.0.0.1:"), "{entry:?}");
@@ -116,9 +119,9 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
 }
 
 #[test]
-fn the_slowlog_of_all_cores_is_one_in_order_and_length() {
-    on_each(|server| {
-        let mut wires = [(); 8].map(|()| server.wire());
+fn the_slowlog_is_ordered_and_bounded_across_cores() {
+    for_each_core_count(|server| {
+        let mut wires = [(); 8].map(|()| server.client());
         let settings = "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 20";
         assert_eq!(wires[0].run(settings), ok());
         for number in 0..100 {
@@ -129,7 +132,7 @@ fn the_slowlog_of_all_cores_is_one_in_order_and_length() {
         let found: Vec<String> = entries
             .elements()
             .iter()
-            .map(|entry| shown(&entry.elements()[3]))
+            .map(|entry| format_reply(&entry.elements()[3]))
             .collect();
         let expected: Vec<String> = (80..100)
             .rev()

@@ -29,12 +29,12 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
     let mut wire = connect(&server);
     let count = "while true do redis.call('incr', 'count') end";
     expect_stopped(&eval(&mut wire, count), "script-max-work (30000000)");
-    let first = wire.ask("GET count").text().parse::<u64>().unwrap();
-    assert!(first > 0 && wire.ask("SCRIPT KILL").is_error("NOTBUSY"));
+    let first = wire.run("GET count").text().parse::<u64>().unwrap();
+    assert!(first > 0 && wire.run("SCRIPT KILL").is_error("NOTBUSY"));
     let lower = "CONFIG SET script-max-work 10000000 script-max-memory 2mb";
-    assert_eq!(wire.ask(lower), ok());
+    assert_eq!(wire.run(lower), ok());
     expect_stopped(&eval(&mut wire, count), "script-max-work (10000000)");
-    let second = wire.ask("GET count").text().parse::<u64>().unwrap() - first;
+    let second = wire.run("GET count").text().parse::<u64>().unwrap() - first;
     assert_eq!(first.div_ceil(second + 1), 3);
     let grow =
         "local t = {} while true do t[redis.call('incr', 'grown')] = ('x'):rep(9000) .. #t end";
@@ -45,29 +45,29 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
         "script-max-memory 4gb",
     ] {
         assert!(
-            wire.ask(&format!("CONFIG SET {bad}")).is_error("ERR"),
+            wire.run(&format!("CONFIG SET {bad}")).is_error("ERR"),
             "{bad}"
         );
     }
     for name in ["lua-time-limit", "busy-reply-threshold"] {
-        assert_eq!(wire.ask(&format!("CONFIG SET {name} 1")), ok());
+        assert_eq!(wire.run(&format!("CONFIG SET {name} 1")), ok());
     }
     let slow = "while os.clock() < 0.5 do end";
-    assert_eq!(wire.ask("CONFIG SET script-max-work 9000000000"), ok());
+    assert_eq!(wire.run("CONFIG SET script-max-work 9000000000"), ok());
     assert_eq!(eval(&mut wire, slow), Value::Nil);
     eventually("the warning", || {
         server
-            .said()
+            .output()
             .contains("slow script: still running after 1 ms")
     });
-    let before = wire.ask("MGET count grown");
+    let before = wire.run("MGET count grown");
     server.kill();
-    server.begin_with(1);
-    assert_eq!(connect(&server).ask("MGET count grown"), before);
+    server.launch_with_cores(1);
+    assert_eq!(connect(&server).run("MGET count grown"), before);
 }
 
-/// Beyond the limits that cluster version 1 has. There are three `ways` to delete the jobs.
-fn large_scripts_finish(jobs: usize, ways: usize, json_bytes: usize, args: &[&str]) {
+/// Beyond the limits that cluster version 1 has. There are three `variants` to delete the jobs.
+fn large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
     let server = Server::start(4, &[&["--durability", "low"], args].concat());
     let mut wire = connect(&server);
     let prefix = "bull:a-queue-with-a-name-as-long-as-applications-give-them:";
@@ -90,10 +90,10 @@ fn large_scripts_finish(jobs: usize, ways: usize, json_bytes: usize, args: &[&st
          until at == '0'"
             .into(),
     ];
-    for empty in &scripts[..ways] {
+    for empty in &scripts[..variants] {
         assert_eq!(eval(&mut wire, &fill), Value::Nil);
         assert_eq!(eval(&mut wire, empty), Value::Nil, "{empty}");
-        assert_eq!(wire.ask("DBSIZE"), integer(0), "{empty}");
+        assert_eq!(wire.run("DBSIZE"), integer(0), "{empty}");
     }
     for item in [r#"{"id":7,"name":"x","tags":["a","b"]},"#, "{},"] {
         let count = json_bytes / item.len();
@@ -118,28 +118,28 @@ fn a_million_jobs_are_drained_and_50_mb_of_json_decoded() {
 fn work_for(cluster: &Cluster, seconds: u64) -> u64 {
     let (work, mut wire) = (500_000_000, cluster.connect(0));
     assert_eq!(
-        wire.ask(&format!("CONFIG SET script-max-work {work}")),
+        wire.run(&format!("CONFIG SET script-max-work {work}")),
         ok()
     );
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     expect_stopped(&eval(&mut wire, "while true do end"), "script-max-work");
-    work * seconds * 1000 / (begun.elapsed().as_millis() as u64).max(1)
+    work * seconds * 1000 / (started.elapsed().as_millis() as u64).max(1)
 }
 
 /// Raft shares its core with the script on the leader and on one follower. The script outlasts every timeout.
 #[test]
 fn an_endless_script_causes_no_election_and_no_error() {
-    let patient = [
+    let timeouts = [
         "--cluster-election-ms",
         "1000",
         "--cluster-heartbeat-ms",
         "100",
     ];
-    let mut cluster = Cluster::together(3, 1, &patient).with_cores(&[1, 1, 3]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(3, 1, &timeouts).with_cores(&[1, 1, 3]);
+    cluster.bootstrap(3);
     if cluster.leader() == 2 {
         let transfer = format!("RAFT TRANSFER {}", cluster.address(0));
-        assert_eq!(cluster.connect(2).ask(&transfer), ok());
+        assert_eq!(cluster.connect(2).run(&transfer), ok());
         cluster.await_some("another leader", |cluster| {
             (cluster.leader() != 2).then_some(())
         });
@@ -148,7 +148,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
     let (follower, term) = (cluster.follower(), cluster.number(0, "raft_term"));
     let mut wire = cluster.connect(follower);
     assert_eq!(
-        wire.ask(&format!("CONFIG SET script-max-work {work}")),
+        wire.run(&format!("CONFIG SET script-max-work {work}")),
         ok()
     );
     std::thread::scope(|scope| {
@@ -157,11 +157,11 @@ fn an_endless_script_causes_no_election_and_no_error() {
             scope.spawn(move || {
                 // Writes and reads go on from before the script until after it.
                 let mut writes = 0;
-                while wire.ask("GET runs") == Value::Nil {
+                while wire.run("GET runs") == Value::Nil {
                     writes += 1;
-                    assert_eq!(wire.ask(&format!("INCR writes:{node}")), integer(writes));
+                    assert_eq!(wire.run(&format!("INCR writes:{node}")), integer(writes));
                 }
-                assert_eq!(wire.ask("GET runs"), bulk("1"));
+                assert_eq!(wire.run("GET runs"), bulk("1"));
             })
         });
         expect_stopped(&eval(&mut wire, ENDLESS), "script-max-work");
@@ -172,7 +172,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
     let mut leader = cluster.connect(cluster.leader());
     leader.send(&crate::kit::command(&read)).unwrap();
     while leader.is_quiet() {
-        assert!(matches!(wire.ask("INCR more"), Value::Int(_)));
+        assert!(matches!(wire.run("INCR more"), Value::Int(_)));
     }
     expect_stopped(&leader.reply().unwrap(), "script-max-work");
     let library = ["FUNCTION", "LOAD", "#!lua name=l\nwhile true do end"];
@@ -191,20 +191,20 @@ fn an_endless_script_causes_no_election_and_no_error() {
 #[test]
 fn the_settings_wait_for_cluster_version_2() {
     let old = Some(("QUORATE_SPEAKS", "1"));
-    let mut cluster = Cluster::together(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
-    let own = ["--cluster-peers", &peers, "--script-max-work", "5000000"];
-    cluster.start_with(0, &own, None);
-    cluster.start_with(1, &own, None);
-    cluster.start_with(2, &own[..2], old);
+    let args = ["--cluster-peers", &peers, "--script-max-work", "5000000"];
+    cluster.start_with(0, &args, None);
+    cluster.start_with(1, &args, None);
+    cluster.start_with(2, &args[..2], old);
     cluster.wait_for_all(3);
     let mut wire = cluster.connect(0);
-    let refused = wire.ask("CONFIG SET script-max-memory 100mb");
+    let refused = wire.run("CONFIG SET script-max-memory 100mb");
     assert!(
         matches!(&refused, Value::Error(text) if text.contains("version 2")),
         "{refused:?}"
     );
-    let default = wire.ask("CONFIG GET script-max-work");
+    let default = wire.run("CONFIG GET script-max-work");
     assert_eq!(default.elements()[1], bulk("20000000000"));
     let publish = "return redis.call('publish', 'c', 'm')";
     assert!(eval(&mut wire, publish).is_error("ERR This Redis command is not allowed"));
@@ -213,7 +213,7 @@ fn the_settings_wait_for_cluster_version_2() {
     eventually("version 2", || {
         cluster.number(0, "raft_cluster_version") >= 2
     });
-    assert_eq!(wire.ask("CONFIG SET script-max-memory 100mb"), ok());
+    assert_eq!(wire.run("CONFIG SET script-max-memory 100mb"), ok());
     assert!(matches!(eval(&mut wire, publish), Value::Int(_)));
     cluster.expect_equal_digests();
 }

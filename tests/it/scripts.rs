@@ -1,7 +1,9 @@
 //! Scripts: kept by every shard and every node, one point in time for everybody, and what a setting says
 //! of keys that they do not name.
 
-use crate::kit::{Cluster, Connection, Server, Value, bulk, eventually, integer, ok, on_each};
+use crate::kit::{
+    Cluster, Connection, Server, Value, bulk, eventually, for_each_core_count, integer, ok,
+};
 
 /// Adds to a key that it names, and to one that it does not.
 const ADD_TWICE: &str = "redis.call('incr','other:'..KEYS[1]) return redis.call('incr',KEYS[1])";
@@ -17,14 +19,14 @@ fn eval(wire: &mut Connection, script: &str, keys: &[&str]) -> Value {
 }
 
 fn connect(server: &Server) -> Connection {
-    Connection::open(server.port(), crate::kit::PATIENCE).unwrap()
+    Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap()
 }
 
 #[test]
-fn a_script_touches_keys_of_every_shard_at_one_point_in_time() {
+fn a_script_is_atomic_across_shards() {
     const WRITERS: usize = 4;
     const ROUNDS: usize = 50;
-    on_each(|server| {
+    for_each_core_count(|server| {
         std::thread::scope(|scope| {
             for writer in 0..WRITERS {
                 let server = &server;
@@ -39,7 +41,7 @@ fn a_script_touches_keys_of_every_shard_at_one_point_in_time() {
             let mut wire = connect(&server);
             for _ in 0..ROUNDS {
                 let keys: Vec<String> = (0..7).map(|n| format!("k{n} other:k{n}")).collect();
-                let seen = wire.ask(&format!("MGET {}", keys.join(" ")));
+                let seen = wire.run(&format!("MGET {}", keys.join(" ")));
                 let seen = seen.elements();
                 assert!(seen.chunks(2).all(|pair| pair[0] == pair[1]), "{seen:?}");
             }
@@ -47,7 +49,7 @@ fn a_script_touches_keys_of_every_shard_at_one_point_in_time() {
         let mut wire = connect(&server);
         let sum: i64 = (0..7)
             .map(|n| {
-                wire.ask(&format!("GET k{n}"))
+                wire.run(&format!("GET k{n}"))
                     .text()
                     .parse::<i64>()
                     .unwrap()
@@ -59,7 +61,7 @@ fn a_script_touches_keys_of_every_shard_at_one_point_in_time() {
 
 #[test]
 fn a_script_is_found_by_its_digest_after_a_restart_and_in_transactions() {
-    on_each(|mut server| {
+    for_each_core_count(|mut server| {
         let mut wire = connect(&server);
         let loaded = wire.call(&["SCRIPT", "LOAD", "return {KEYS[1],ARGV[1]}"]);
         let loaded = loaded.unwrap().text();
@@ -67,19 +69,19 @@ fn a_script_is_found_by_its_digest_after_a_restart_and_in_transactions() {
         let read = "return redis.call('get',KEYS[1])";
         assert_eq!(wire.call(&["EVAL_RO", read, "1", "k"]).unwrap(), Value::Nil);
         let read = wire.call(&["SCRIPT", "LOAD", read]).unwrap().text();
-        wire.ask("MULTI");
+        wire.run("MULTI");
         assert_eq!(
             wire.call(&["EVAL", "return redis.call('set','k',ARGV[1])", "0", "v"])
                 .unwrap(),
             Value::Simple("QUEUED".into())
         );
-        wire.ask(&format!("EVALSHA {read} 1 k"));
-        wire.ask("SCRIPT FLUSH");
-        wire.ask(&format!("EVALSHA {read} 1 k"));
-        let answers = wire.ask("EXEC");
-        let answers = answers.elements();
-        assert_eq!(answers[..3], [ok(), bulk("v"), ok()]);
-        assert!(matches!(&answers[3], Value::Error(text) if text.starts_with("NOSCRIPT")));
+        wire.run(&format!("EVALSHA {read} 1 k"));
+        wire.run("SCRIPT FLUSH");
+        wire.run(&format!("EVALSHA {read} 1 k"));
+        let replies = wire.run("EXEC");
+        let replies = replies.elements();
+        assert_eq!(replies[..3], [ok(), bulk("v"), ok()]);
+        assert!(matches!(&replies[3], Value::Error(text) if text.starts_with("NOSCRIPT")));
         let library = "#!lua name=l\nredis.register_function('f',function(keys) return redis.call('get',keys[1]) end)";
         assert_eq!(
             wire.call(&["FUNCTION", "LOAD", library]).unwrap(),
@@ -88,17 +90,17 @@ fn a_script_is_found_by_its_digest_after_a_restart_and_in_transactions() {
         let again = wire.call(&["SCRIPT", "LOAD", "return {KEYS[1],ARGV[1]}"]);
         assert_eq!(again.unwrap(), bulk(&loaded));
         server.stop(libc::SIGTERM);
-        server.begin();
+        server.launch();
         let mut wire = connect(&server);
         let expected = Value::Array(vec![bulk("a"), bulk("b")]);
-        assert_eq!(wire.ask(&format!("EVALSHA {loaded} 1 a b")), expected);
-        assert_eq!(wire.ask("FCALL f 1 k"), bulk("v"));
+        assert_eq!(wire.run(&format!("EVALSHA {loaded} 1 a b")), expected);
+        assert_eq!(wire.run("FCALL f 1 k"), bulk("v"));
     });
 }
 
 #[test]
-fn what_a_script_does_not_name_can_be_forbidden() {
-    on_each(|server| {
+fn undeclared_keys_can_be_forbidden() {
+    for_each_core_count(|server| {
         let mut wire = connect(&server);
         let refused =
             |value: Value| matches!(value, Value::Error(text) if text.contains("undeclared"));
@@ -109,12 +111,12 @@ fn what_a_script_does_not_name_can_be_forbidden() {
             ("yes", false, false),
         ] {
             assert_eq!(
-                wire.ask(&format!("CONFIG SET script-undeclared-keys {setting}")),
+                wire.run(&format!("CONFIG SET script-undeclared-keys {setting}")),
                 ok()
             );
             eventually("the setting holds", || {
-                let shown = wire.ask("CONFIG GET script-undeclared-keys");
-                shown.elements()[1] == bulk(setting)
+                let reply = wire.run("CONFIG GET script-undeclared-keys");
+                reply.elements()[1] == bulk(setting)
             });
             assert_eq!(
                 refused(eval(&mut wire, ADD_TWICE, &["k"])),
@@ -130,12 +132,12 @@ fn what_a_script_does_not_name_can_be_forbidden() {
                 refused(eval(&mut wire, "return redis.call('dbsize')", &["k"])),
                 other
             );
-            let named = eval(
+            let declared = eval(
                 &mut wire,
                 "return redis.call('exists',KEYS[1],KEYS[2])",
                 &["k", "x"],
             );
-            assert_eq!(named, integer(1));
+            assert_eq!(declared, integer(1));
         }
     });
 }
@@ -150,7 +152,7 @@ fn every_node_of_a_cluster_has_the_scripts() {
     for node in 0..cluster.count() {
         let mut wire = cluster.connect(node);
         assert_eq!(
-            wire.ask(&format!("EVALSHA {sha} 1 k")),
+            wire.run(&format!("EVALSHA {sha} 1 k")),
             integer(node as i64 + 2)
         );
     }

@@ -4,11 +4,11 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::kit::{Node, PATIENCE, Value, Wire, bulk, eventually, free_port, ok, program};
+use crate::kit::{Node, TEST_TIMEOUT, TestClient, Value, bulk, eventually, free_port, ok, program};
 
 /// What the stock files of Redis 2.8 to 7.2 say that is not as here, or has another name, behind a
 /// byte order mark.
-const STOCK: &str = "\u{feff}tcp-backlog 511
+const STOCK_CONFIG: &str = "\u{feff}tcp-backlog 511
 save 900 1
 slave-serve-stale-data yes
 slave-priority 100
@@ -31,15 +31,15 @@ fn run(args: &[&str]) -> Output {
 }
 
 /// Kills what a test left in the background.
-struct Background<'p>(&'p Path);
+struct DaemonGuard<'p>(&'p Path);
 
-impl Background<'_> {
+impl DaemonGuard<'_> {
     fn id(&self) -> Option<i32> {
         std::fs::read_to_string(self.0).ok()?.trim().parse().ok()
     }
 }
 
-impl Drop for Background<'_> {
+impl Drop for DaemonGuard<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id() {
             // SAFETY: no memory is involved; the file goes with the process that it names.
@@ -53,10 +53,10 @@ fn a_stock_file_starts_a_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_string();
     let (file, pid_file, log) = (path("redis.conf"), path("redis.pid"), path("redis.log"));
-    let own = "daemonize yes\ncluster-secret s3cret\nrename-command FLUSHALL ''\n\
+    let extra = "daemonize yes\ncluster-secret s3cret\nrename-command FLUSHALL ''\n\
                rename-command config settings\nslowlog-log-slower-than 0\n";
-    std::fs::write(&file, format!("{STOCK}{own}pidfile {pid_file}\n")).unwrap();
-    let background = Background(Path::new(&pid_file));
+    std::fs::write(&file, format!("{STOCK_CONFIG}{extra}pidfile {pid_file}\n")).unwrap();
+    let daemon = DaemonGuard(Path::new(&pid_file));
     let port = free_port();
     let (data, port_text) = (path("data"), port.to_string());
     let started = run(&[
@@ -72,33 +72,33 @@ fn a_stock_file_starts_a_daemon() {
     ]);
     // It serves when the command ends.
     assert!(started.status.success(), "{started:?}");
-    let id = background.id().expect("a process id");
+    let id = daemon.id().expect("a process id");
     // SAFETY: a plain call.
     assert_eq!(
         unsafe { libc::getsid(id) },
         id,
         "it has a session of its own"
     );
-    let mut wire = Wire::connect(port);
+    let mut wire = TestClient::connect(port);
     assert_eq!(wire.run("SET a 1"), ok());
 
     // Commands go by their new names alone.
     assert!(matches!(wire.run("FLUSHALL"), Value::Error(_)));
     assert!(matches!(wire.run("CONFIG GET port"), Value::Error(_)));
-    let shown = wire.run("SETTINGS GET appendonly");
-    assert_eq!(shown, Value::Array(vec![bulk("appendonly"), bulk("yes")]));
+    let reply = wire.run("SETTINGS GET appendonly");
+    assert_eq!(reply, Value::Array(vec![bulk("appendonly"), bulk("yes")]));
     let known = wire.run("COMMAND INFO flushall config settings");
     assert_eq!(known.elements()[..2], [Value::Nil, Value::Nil]);
     assert_eq!(known.elements()[2].elements()[0], bulk("config"));
 
     // Nobody is told a secret, nor that a setting was changed which was not.
-    let told = format!(
+    let output = format!(
         "{:?} {:?} {:?}",
         wire.run("SETTINGS GET *"),
         wire.run("SETTINGS SET cluster-secret s3cret more"),
         wire.run("SLOWLOG GET 100")
     );
-    assert!(!told.contains("s3cret"), "{told}");
+    assert!(!output.contains("s3cret"), "{output}");
     assert_eq!(wire.run("SETTINGS SET slave-priority 100"), ok());
     assert!(matches!(wire.run("SETTINGS SET hz 99"), Value::Error(_)));
 
@@ -112,12 +112,12 @@ fn a_stock_file_starts_a_daemon() {
 }
 
 #[test]
-fn systemd_is_told() {
+fn systemd_is_notified_of_readiness_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let heard = || {
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    let next_notification = || {
         let mut text = [0; 256];
         let length = socket.recv(&mut text).expect("word of the node");
         String::from_utf8_lossy(&text[..length]).into_owned()
@@ -127,14 +127,14 @@ fn systemd_is_told() {
     let node = Node::start_prepared(program(), &dir.path().join("data"), &args, |command| {
         command.env("NOTIFY_SOCKET", &path);
     });
-    assert!(heard().starts_with("READY=1\n"));
-    assert_eq!(Wire::connect(node.port).run("SET a 1"), ok());
+    assert!(next_notification().starts_with("READY=1\n"));
+    assert_eq!(TestClient::connect(node.port).run("SET a 1"), ok());
     node.stop();
-    assert_eq!(heard(), "STOPPING=1\n");
+    assert_eq!(next_notification(), "STOPPING=1\n");
 }
 
 #[test]
-fn all_that_is_wrong_is_said_at_once() {
+fn all_config_errors_are_reported_together() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("redis.conf");
     let text =
@@ -143,15 +143,21 @@ fn all_that_is_wrong_is_said_at_once() {
     let file = file.to_str().unwrap();
     let refused = run(&[file, "--tls-port", "65536"]);
     assert!(!refused.status.success());
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    for place in [":1: ", ":2: ", ":4: ", ":5: "] {
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    for location in [":1: ", ":2: ", ":4: ", ":5: "] {
         assert!(
-            said.contains(&format!("{file}{place}")),
-            "{place} in {said}"
+            stderr.contains(&format!("{file}{location}")),
+            "{location} in {stderr}"
         );
     }
-    assert!(said.contains("command line: 'tls-port 65536'"), "{said}");
-    assert!(!said.contains("s3cret") && !said.contains(":3: "), "{said}");
+    assert!(
+        stderr.contains("command line: 'tls-port 65536'"),
+        "{stderr}"
+    );
+    assert!(
+        !stderr.contains("s3cret") && !stderr.contains(":3: "),
+        "{stderr}"
+    );
 
     // Also what is found out in the background.
     let port = free_port().to_string();

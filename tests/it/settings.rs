@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use crate::kit::on_each;
-use crate::kit::{PATIENCE, Server, Value, bulk, command, error, eventually, field, integer, ok};
+use crate::kit::for_each_core_count;
+use crate::kit::{
+    Server, TEST_TIMEOUT, Value, bulk, command, error, eventually, field, integer, ok,
+};
 
 #[test]
-fn settings_change_while_it_runs() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let mut other = server.wire();
+fn config_set_applies_at_runtime() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let mut other = server.client();
         assert_eq!(wire.run("CONFIG SET timeout 100 maxclients 500"), ok());
         let all = other.run("CONFIG GET timeout maxclients");
         assert_eq!(all.elements().len(), 4);
@@ -26,16 +28,16 @@ fn settings_change_while_it_runs() {
         let many = wire.run("CONFIG GET *");
         assert!(many.elements().len() > 40);
         assert_eq!(wire.run("CONFIG SET durability medium"), ok());
-        let shown = other.run("CONFIG GET durability");
-        assert_eq!(shown.elements()[1], bulk("medium"));
+        let setting = other.run("CONFIG GET durability");
+        assert_eq!(setting.elements()[1], bulk("medium"));
         assert_eq!(wire.run("CONFIG RESETSTAT"), ok());
     });
 }
 
 #[test]
-fn levels_of_a_connection_and_of_a_command() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn durability_and_consistency_are_set_per_connection_or_command() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         assert_eq!(wire.run("CLIENT DURABILITY high"), ok());
         assert_eq!(wire.run("SET a 1"), ok());
         assert_eq!(wire.run("WITH DURABILITY all SET b 2"), ok());
@@ -58,9 +60,9 @@ fn levels_of_a_connection_and_of_a_command() {
 }
 
 #[test]
-fn wait_and_waitaof_know_the_log() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn wait_and_waitaof_work_on_a_single_node() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("SET a 1");
         assert_eq!(wire.run("WAIT 0 100"), integer(0));
         // Nobody else is there to wait for.
@@ -75,8 +77,8 @@ fn wait_and_waitaof_know_the_log() {
 
 #[test]
 fn info_has_redis_sections_and_fields() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for number in 0..100 {
             wire.run(&format!("SET info:{number} x"));
             wire.run(&format!("GET info:{}", number * 2));
@@ -125,8 +127,8 @@ fn info_has_redis_sections_and_fields() {
 
 #[test]
 fn info_counts_hits_and_misses() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("SET there x");
         wire.run("GET there");
         wire.run("MGET there missing");
@@ -143,15 +145,15 @@ fn info_counts_hits_and_misses() {
 #[test]
 fn command_describes_itself() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let count = wire.run("COMMAND COUNT").int();
     assert_eq!(wire.run("COMMAND").elements().len() as i64, count);
     let listed = wire.run("COMMAND LIST");
-    let whole = listed
+    let top_level = listed
         .elements()
         .iter()
         .filter(|name| !name.text().contains('|'));
-    assert_eq!(whole.count() as i64, count);
+    assert_eq!(top_level.count() as i64, count);
     let get = wire.run("COMMAND INFO get nosuch");
     let get = get.elements();
     assert_eq!(get[0].elements()[0], bulk("get"));
@@ -169,9 +171,9 @@ fn command_describes_itself() {
 }
 
 #[test]
-fn scan_meets_every_key_that_stays() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn scan_returns_every_stable_key_during_resizes() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for number in 0..3000 {
             wire.send(command(&["SET", &format!("stays:{number}"), "x"]));
         }
@@ -180,10 +182,11 @@ fn scan_meets_every_key_that_stays() {
         std::thread::scope(|scope| {
             let (server, done) = (&server, &done);
             let changing = scope.spawn(move || {
-                let mut wire = server.wire();
+                let mut wire = server.client();
                 let mut round = 0;
-                let begun = Instant::now();
-                while begun.elapsed() < PATIENCE && !done.load(std::sync::atomic::Ordering::Relaxed)
+                let started = Instant::now();
+                while started.elapsed() < TEST_TIMEOUT
+                    && !done.load(std::sync::atomic::Ordering::Relaxed)
                 {
                     // The tables grow and shrink meanwhile.
                     for number in 0..2000 {
@@ -234,17 +237,20 @@ fn scan_meets_every_key_that_stays() {
         assert_eq!(sets, [bulk("types")]);
         assert!(matches!(wire.run("SCAN nonsense"), Value::Error(_)));
         assert_eq!(wire.run("KEYS stays:12?").elements().len(), 10);
-        let drawn = wire.run("RANDOMKEY").text();
-        assert!(drawn.starts_with("stays:") || drawn == "types", "{drawn}");
+        let random_key = wire.run("RANDOMKEY").text();
+        assert!(
+            random_key.starts_with("stays:") || random_key == "types",
+            "{random_key}"
+        );
     });
 }
 
 #[test]
-fn limits_of_encodings_hold_everywhere_from_their_place_in_the_log_on() {
-    on_each(|server| {
-        let mut wire = server.wire();
-        let mut other = server.wire();
-        let shown = |limit| {
+fn encoding_limits_change_in_log_order_for_all_clients() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let mut other = server.client();
+        let setting = |limit| {
             let name = bulk("hash-max-listpack-entries");
             Value::Array(vec![name, bulk(limit)])
         };
@@ -263,7 +269,7 @@ fn limits_of_encodings_hold_everywhere_from_their_place_in_the_log_on() {
         let expected = [
             integer(2),
             ok(),
-            shown("1"),
+            setting("1"),
             integer(2),
             bulk("listpack"),
             bulk("hashtable"),
@@ -271,7 +277,7 @@ fn limits_of_encodings_hold_everywhere_from_their_place_in_the_log_on() {
         assert_eq!(replies, expected);
         assert_eq!(
             other.run("CONFIG GET hash-max-listpack-entries"),
-            shown("1")
+            setting("1")
         );
         let both = other.run("CONFIG SET slowlog-max-len 1 set-max-intset-entries 1");
         assert_eq!(both, ok());
@@ -289,37 +295,40 @@ fn limits_of_encodings_hold_everywhere_from_their_place_in_the_log_on() {
             other.run(line);
         }
         assert_eq!(other.run("EXEC"), Value::Array(vec![ok(), ok()]));
-        assert_eq!(wire.run("CONFIG GET hash-max-listpack-entries"), shown("7"));
+        assert_eq!(
+            wire.run("CONFIG GET hash-max-listpack-entries"),
+            setting("7")
+        );
     });
 }
 
 #[test]
-fn what_all_nodes_share_survives_and_a_lone_nodes_own_settings_count() {
+fn cluster_settings_survive_a_restart_but_flags_win_on_a_standalone_node() {
     for cores in crate::kit::CORES {
         let mut server = Server::start(cores, &["--hash-max-listpack-entries", "4"]);
-        let shown = |server: &Server, name: &str| {
-            let reply = server.wire().run(&format!("CONFIG GET {name}"));
+        let setting = |server: &Server, name: &str| {
+            let reply = server.client().run(&format!("CONFIG GET {name}"));
             reply.elements()[1].text().to_string()
         };
-        assert_eq!(shown(&server, "hash-max-listpack-entries"), "4");
-        let mut wire = server.wire();
+        assert_eq!(setting(&server, "hash-max-listpack-entries"), "4");
+        let mut wire = server.client();
         assert_eq!(wire.run("CONFIG SET set-max-intset-entries 9"), ok());
         assert_eq!(wire.run("SAVE"), ok());
         assert_eq!(wire.run("CONFIG SET zset-max-listpack-entries 8"), ok());
         assert_eq!(wire.run("CONFIG SET hash-max-listpack-entries 5"), ok());
         server.stop(libc::SIGTERM);
-        server.begin();
+        server.launch();
         // From the checkpoint, from the log behind it, and from the command line.
-        assert_eq!(shown(&server, "set-max-intset-entries"), "9");
-        assert_eq!(shown(&server, "zset-max-listpack-entries"), "8");
-        assert_eq!(shown(&server, "hash-max-listpack-entries"), "4");
+        assert_eq!(setting(&server, "set-max-intset-entries"), "9");
+        assert_eq!(setting(&server, "zset-max-listpack-entries"), "8");
+        assert_eq!(setting(&server, "hash-max-listpack-entries"), "4");
     }
 }
 
 #[test]
-fn databases_are_apart() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn databases_are_isolated() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for db in 0..16 {
             assert_eq!(wire.run(&format!("SELECT {db}")), ok());
             assert_eq!(wire.run(&format!("SET mine {db}")), ok());
@@ -343,11 +352,11 @@ fn databases_are_apart() {
 }
 
 #[test]
-fn debug_sleep_holds_only_its_client() {
+fn debug_sleep_delays_its_reply() {
     let server = Server::start(5, &[]);
-    let mut sleeper = server.wire();
-    let begun = Instant::now();
+    let mut sleeper = server.client();
+    let started = Instant::now();
     sleeper.send(command(&["DEBUG", "SLEEP", "0.3"]));
     assert_eq!(sleeper.reply(), ok());
-    assert!(begun.elapsed() >= Duration::from_millis(300));
+    assert!(started.elapsed() >= Duration::from_millis(300));
 }

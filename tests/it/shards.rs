@@ -5,7 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use crate::kit::{
-    Cluster, Connection, PATIENCE, Server, Value, bulk, command, integer, ok, on_each, shown,
+    Cluster, Connection, Server, TEST_TIMEOUT, Value, bulk, command, for_each_core_count,
+    format_reply, integer, ok,
 };
 
 /// On at least three of four shards.
@@ -32,7 +33,7 @@ fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
     thread::scope(|scope| {
         for first in 0..3 {
             let (mut reader, is_done) = (readers(), &is_done);
-            assert_eq!(reader.ask("EXISTS a b"), integer(2));
+            assert_eq!(reader.run("EXISTS a b"), integer(2));
             scope.spawn(move || {
                 let (mut seen, mut at) = (0, first);
                 while !is_done.load(Relaxed) {
@@ -41,7 +42,7 @@ fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
                         0 => format!("MGET {}", KEYS.join(" ")),
                         key => format!("GET {}", KEYS[key - 1]),
                     };
-                    let reply = reader.ask(&format!("WITH CONSISTENCY stale {request}"));
+                    let reply = reader.run(&format!("WITH CONSISTENCY stale {request}"));
                     let found: Vec<usize> = match at % 7 {
                         0 => reply.elements().iter().map(number).collect(),
                         _ => vec![number(&reply)],
@@ -62,36 +63,36 @@ fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
         is_done.store(true, Relaxed);
         assert_eq!(failed, None);
     });
-    assert_eq!(writer.ask("GET f"), bulk("1500"));
+    assert_eq!(writer.run("GET f"), bulk("1500"));
 }
 
 #[test]
-fn nobody_sees_half_of_a_command_that_runs_in_pieces() {
+fn cross_shard_writes_are_atomic() {
     let server = Server::start(5, &[]);
-    let connect = || Connection::open(server.port(), PATIENCE).expect("a connection");
+    let connect = || Connection::open(server.port(), TEST_TIMEOUT).expect("a connection");
     expect_atomic(connect(), connect);
 }
 
 #[test]
-fn nor_on_a_follower() {
-    let mut three = Cluster::together(3, 4, &["--durability", "low"]);
-    three.begin(3);
-    let follower = three.follower();
-    expect_atomic(three.connect(follower), || three.connect(follower));
-    three.expect_equal_digests();
+fn cross_shard_writes_are_atomic_on_a_follower() {
+    let mut cluster = Cluster::on_loopback(3, 4, &["--durability", "low"]);
+    cluster.bootstrap(3);
+    let follower = cluster.follower();
+    expect_atomic(cluster.connect(follower), || cluster.connect(follower));
+    cluster.expect_equal_digests();
 }
 
 #[test]
-fn a_command_in_pieces_is_one_command() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn a_cross_shard_command_is_reported_as_one_command() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("CONFIG SET slowlog-log-slower-than 0");
         assert_eq!(wire.run("MSET a 1 b 2 c 3 a 4"), ok());
         let log = wire.run("SLOWLOG GET 100");
         let logged = log
             .elements()
             .iter()
-            .map(|entry| shown(&entry.elements()[3]));
+            .map(|entry| format_reply(&entry.elements()[3]));
         let logged: Vec<String> = logged.filter(|words| words.contains("MSET")).collect();
         assert!(
             logged.len() == 1
@@ -125,7 +126,7 @@ fn many_keys_keep_their_order_across_a_restart_with_other_shards() {
     let pairs = keys.iter().flat_map(|key| [key.as_str(); 2]);
     assert_eq!(
         server
-            .wire()
+            .client()
             .call(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()),
         ok()
     );
@@ -136,7 +137,7 @@ fn many_keys_keep_their_order_across_a_restart_with_other_shards() {
             .collect();
         assert!(
             server
-                .wire()
+                .client()
                 .call(&mget)
                 .elements()
                 .iter()
@@ -144,17 +145,17 @@ fn many_keys_keep_their_order_across_a_restart_with_other_shards() {
                 .eq(keys.iter().cloned())
         );
         server.kill();
-        server.begin_with(cores);
+        server.launch_with_cores(cores);
     }
-    assert_eq!(server.wire().run("DBSIZE"), integer(20_000));
+    assert_eq!(server.client().run("DBSIZE"), integer(20_000));
 }
 
 #[test]
-fn a_transaction_in_pieces_replies_after_the_clients_that_it_unblocked() {
-    on_each(|server| {
-        let (mut pusher, mut other) = (server.wire(), server.wire());
+fn a_cross_shard_transaction_serves_blocked_clients_before_it_replies() {
+    for_each_core_count(|server| {
+        let (mut pusher, mut other) = (server.client(), server.client());
         let mut waiters = ["a", "b", "c"].map(|key| {
-            let mut wire = server.wire();
+            let mut wire = server.client();
             wire.send(command(&["BLPOP", key, "0"]));
             wire
         });
@@ -175,7 +176,7 @@ fn a_transaction_in_pieces_replies_after_the_clients_that_it_unblocked() {
 #[test]
 fn notifications_list_the_keys_of_a_command_in_order() {
     let server = Server::start(5, &["--notify-keyspace-events", "E$"]);
-    let (mut listener, mut wire) = (server.wire(), server.wire());
+    let (mut listener, mut wire) = (server.client(), server.client());
     listener.run("SUBSCRIBE __keyevent@0__:set");
     for _ in 0..20 {
         assert_eq!(wire.run("MSET a 1 b 1 x 1 d 1 e 1 f 1"), ok());
@@ -187,15 +188,15 @@ fn notifications_list_the_keys_of_a_command_in_order() {
 
 /// The script on `b` ends only by its limit, seconds after the others have been answered.
 #[test]
-fn a_confined_script_holds_up_only_its_own_shard() {
+fn a_single_slot_script_blocks_only_its_own_shard() {
     const SCRIPT: &str = "while ARGV[1] do end return redis.call('incr', KEYS[1])";
     let server = Server::start(3, &[]);
     // Some are on the core that the script does not occupy.
-    let mut wires: Vec<_> = (0..24).map(|_| server.wire()).collect();
+    let mut wires: Vec<_> = (0..24).map(|_| server.client()).collect();
     for wire in &mut wires {
         assert!(wire.call(&["EVAL", SCRIPT, "1", "b"]).int() > 0);
     }
-    let mut long = server.wire();
+    let mut long = server.client();
     long.send(command(&["EVAL", SCRIPT, "1", "b", "forever"]));
     assert!(long.is_silent_for(Duration::from_millis(300)));
     for wire in &mut wires {
@@ -213,9 +214,9 @@ fn a_confined_script_holds_up_only_its_own_shard() {
 }
 
 #[test]
-fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_brought() {
+fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
     let server = Server::start(3, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for round in 0..50 {
         let script = format!("return {round}");
         let hashed = wire.call(&["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", &script]);
@@ -231,10 +232,10 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_brought() {
 
 /// With loans, each of these commands would cost two messages for every shard but one.
 #[test]
-fn writes_in_pieces_cost_messages_by_the_batch() {
+fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;
     let server = Server::start(4, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let pairs = KEYS.iter().flat_map(|key| [*key, "v"]);
     let mset: Vec<_> = std::iter::once("MSET").chain(pairs).collect();
     let mut transaction = command(&["MULTI"]);
@@ -256,14 +257,14 @@ fn writes_in_pieces_cost_messages_by_the_batch() {
 #[test]
 fn a_checkpoint_ends_under_a_stream_of_commands_that_hold_every_shard() {
     let server = Server::start(3, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for at in 0..200 {
         let set = wire.call(&["SETRANGE", &format!("key:{at}"), "30000", "x"]);
         assert_eq!(set, integer(30001));
     }
     let script = command(&["EVAL", "return redis.call('incr', ARGV[1])", "0", "n"]);
     for request in [script, command(&["DBSIZE"])] {
-        let mut load = server.wire();
+        let mut load = server.client();
         load.send(request.repeat(400));
         assert!(!wire.run("BGSAVE").is_error(""));
         crate::kit::eventually("the checkpoint", || {
@@ -280,7 +281,7 @@ fn eviction_keeps_up_with_scripts_that_hold_every_shard() {
     const SCRIPT: &str = "return redis.call('setrange', ARGV[1], 2000, 'x')";
     let limit = ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
     let server = Server::start(4, &limit);
-    let (mut wire, mut load) = (server.wire(), server.wire());
+    let (mut wire, mut load) = (server.client(), server.client());
     let batch = |round: usize| -> Vec<u8> {
         let keys = (0..100).map(|at| format!("key:{round}:{at}"));
         keys.flat_map(|key| command(&["EVAL", SCRIPT, "0", &key]))

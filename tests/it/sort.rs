@@ -1,12 +1,12 @@
 //! SORT with patterns: its keys lie on any shard, and it is one point in time for everybody.
 
-use crate::kit::{Server, Value, Wire, bulk, integer, ok, on_each};
+use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, integer, ok};
 
 /// Elements whose weights and names lie all over the shards.
 const ELEMENTS: i64 = 40;
 
 fn fill(server: &Server) {
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for n in 0..ELEMENTS {
         assert_eq!(wire.run(&format!("RPUSH ids {n}")), integer(n + 1));
         assert_eq!(wire.run(&format!("SET weight:{n} {}", -n)), ok());
@@ -20,10 +20,10 @@ fn names(elements: impl Iterator<Item = i64>) -> Value {
 }
 
 #[test]
-fn patterns_lead_to_keys_of_every_shard() {
-    on_each(|server| {
+fn sort_patterns_read_keys_of_every_shard() {
+    for_each_core_count(|server| {
         fill(&server);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         let sorted = names((0..ELEMENTS).rev());
         let by = "BY weight:* GET of:*->name";
         assert_eq!(wire.run(&format!("SORT ids {by}")), sorted);
@@ -34,7 +34,7 @@ fn patterns_lead_to_keys_of_every_shard() {
             assert_eq!(wire.run(&format!("LRANGE {destination} 0 -1")), sorted);
         }
         // In a transaction, which is refused where a key that SORT stored was watched.
-        let mut other = server.wire();
+        let mut other = server.client();
         assert_eq!(wire.run("WATCH a"), ok());
         wire.run("MULTI");
         wire.run("SET weight:0 -1000");
@@ -56,19 +56,19 @@ fn patterns_lead_to_keys_of_every_shard() {
 }
 
 #[test]
-fn a_sort_sees_one_point_in_time() {
-    on_each(|server| {
+fn sort_sees_a_consistent_snapshot() {
+    for_each_core_count(|server| {
         fill(&server);
-        let write = |wire: &mut Wire, round: usize| {
+        let write = |wire: &mut TestClient, round: usize| {
             let pairs = (0..ELEMENTS).map(|n| format!("weight:{n} {round}"));
             let pairs: Vec<String> = pairs.collect();
             assert_eq!(wire.run(&format!("MSET {}", pairs.join(" "))), ok());
         };
-        let mut wire = server.wire();
+        let mut wire = server.client();
         write(&mut wire, 0);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                let mut wire = server.wire();
+                let mut wire = server.client();
                 (1..100).for_each(|round| write(&mut wire, round));
             });
             while !writer.is_finished() {
@@ -86,14 +86,14 @@ fn a_sort_sees_one_point_in_time() {
 }
 
 #[test]
-fn what_a_sort_borrows_is_counted() {
-    on_each(|server| {
+fn info_counts_keys_while_sort_borrows_them() {
+    for_each_core_count(|server| {
         fill(&server);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         let keys = format!("db0:keys={},", 2 * ELEMENTS + 1);
         std::thread::scope(|scope| {
             let sorter = scope.spawn(|| {
-                let mut wire = server.wire();
+                let mut wire = server.client();
                 for _ in 0..100 {
                     wire.run("SORT_RO ids BY weight:* GET of:*->name");
                 }

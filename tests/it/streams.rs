@@ -1,7 +1,8 @@
 //! Idempotent producers and released entries of streams, across restarts, servers and cluster versions.
 
 use crate::kit::{
-    Cluster, Connection, PATIENCE, Redis, Server, Value, bulk, eventually, field, ok, shown,
+    Cluster, Connection, Redis, Server, TEST_TIMEOUT, Value, bulk, eventually, field, format_reply,
+    ok,
 };
 
 const FILL: [&str; 7] = [
@@ -15,14 +16,14 @@ const FILL: [&str; 7] = [
 ];
 
 fn connect(server: &Server) -> Connection {
-    Connection::open(server.port(), PATIENCE).unwrap()
+    Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
 /// What [`FILL`] leaves.
 fn expect_filled(client: &mut Connection) {
-    assert_eq!(client.ask(FILL[1]), bulk("9999999999999-1"));
-    assert_eq!(client.ask(FILL[2]), bulk("9999999999999-2"));
-    let claimed = client.ask("XREADGROUP GROUP g d COUNT 1 CLAIM 1000000 STREAMS s >");
+    assert_eq!(client.run(FILL[1]), bulk("9999999999999-1"));
+    assert_eq!(client.run(FILL[2]), bulk("9999999999999-2"));
+    let claimed = client.run("XREADGROUP GROUP g d COUNT 1 CLAIM 1000000 STREAMS s >");
     let claimed = claimed.elements()[0].elements()[1].elements()[0].elements();
     assert_eq!(
         (claimed[0].text(), claimed[3].int()),
@@ -31,24 +32,24 @@ fn expect_filled(client: &mut Connection) {
 }
 
 #[test]
-fn they_survive_a_checkpoint() {
+fn producers_and_released_entries_survive_a_checkpoint() {
     let mut server = Server::start(1, &["--stream-idmp-maxsize", "7"]);
     let mut client = connect(&server);
     client.pipeline(&FILL).unwrap();
-    assert_eq!(client.ask("SAVE"), ok());
-    let before = client.ask("XINFO STREAM s FULL");
-    assert!(shown(&before).contains("idmp-maxsize :7 "));
+    assert_eq!(client.run("SAVE"), ok());
+    let before = client.run("XINFO STREAM s FULL");
+    assert!(format_reply(&before).contains("idmp-maxsize :7 "));
     server.kill();
-    server.begin_with(3);
+    server.launch_with_cores(3);
     let mut client = connect(&server);
-    assert_eq!(client.ask("XINFO STREAM s FULL"), before);
+    assert_eq!(client.run("XINFO STREAM s FULL"), before);
     expect_filled(&mut client);
 }
 
 #[test]
-fn they_come_from_a_redis_8_that_is_followed() {
-    let home = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start_pinned("redis-8", home.path(), &[]) else {
+fn producers_and_released_entries_replicate_from_redis_8() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", temp_dir.path(), &[]) else {
         return;
     };
     let (server, mut source) = (Server::start(1, &[]), redis.connect());
@@ -56,21 +57,21 @@ fn they_come_from_a_redis_8_that_is_followed() {
     // Database 0 comes with the full sync, database 1 as commands.
     source.pipeline(&FILL).unwrap();
     assert_eq!(
-        client.ask(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
+        client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
     );
     eventually("it follows", || {
-        let info = client.ask("INFO replication").text();
+        let info = client.run("INFO replication").text();
         field(&info, "quorate_source_phase") == Some("following")
     });
-    source.ask("SELECT 1");
+    source.run("SELECT 1");
     source.pipeline(&FILL).unwrap();
     source.pipeline(&FILL[1..3]).unwrap();
-    assert_eq!(source.ask("WAIT 1 60000").int(), 1);
-    assert_eq!(client.ask("REPLICAOF NO ONE"), ok());
+    assert_eq!(source.run("WAIT 1 60000").int(), 1);
+    assert_eq!(client.run("REPLICAOF NO ONE"), ok());
     for db in 0..2 {
-        client.ask(&format!("SELECT {db}"));
-        assert_eq!(client.ask("XLEN s").int(), 3);
+        client.run(&format!("SELECT {db}"));
+        assert_eq!(client.run("XLEN s").int(), 3);
         expect_filled(&mut client);
     }
 }
@@ -80,9 +81,9 @@ fn an_older_redis_loads_the_full_sync() {
     let (server, redis) = (Server::start(1, &[]), Redis::start());
     let (mut client, mut replica) = (connect(&server), redis.connect());
     client.pipeline(&FILL).unwrap();
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", server.port()));
+    replica.run(&format!("REPLICAOF 127.0.0.1 {}", server.port()));
     eventually("the replica has loaded", || {
-        replica.ask("XLEN s") == client.ask("XLEN s")
+        replica.run("XLEN s") == client.run("XLEN s")
     });
     let without_idle = |pending: Value| {
         let entries = pending.elements().iter().map(Value::elements);
@@ -90,19 +91,19 @@ fn an_older_redis_loads_the_full_sync() {
         entries.collect::<Vec<_>>()
     };
     let [ours, theirs] =
-        [client, replica].map(|mut one| without_idle(one.ask("XPENDING s g - + 9")));
+        [client, replica].map(|mut one| without_idle(one.run("XPENDING s g - + 9")));
     assert_eq!((ours.len(), &ours), (3, &theirs));
 }
 
 /// In Redis none of these aborts the transaction.
 #[test]
-fn watch_notices_bookkeeping() {
+fn stream_metadata_changes_abort_a_watch() {
     let server = Server::start(1, &[]);
     let (mut watcher, mut client) = (connect(&server), connect(&server));
     client.pipeline(&FILL).unwrap();
     for line in [FILL[1], FILL[6]] {
-        watcher.ask("WATCH s");
-        client.ask(line);
+        watcher.run("WATCH s");
+        client.run(line);
         assert_eq!(
             watcher.pipeline(&["MULTI", "EXEC"]).unwrap()[1],
             Value::Nil,
@@ -112,22 +113,22 @@ fn watch_notices_bookkeeping() {
 }
 
 #[test]
-fn cluster_version_1_refuses_them() {
-    let mut cluster = Cluster::together(1, 1, &[]);
+fn cluster_version_1_rejects_producers_and_xnack() {
+    let mut cluster = Cluster::on_loopback(1, 1, &[]);
     cluster.start_with(
         0,
         &["--stream-idmp-maxsize", "7"],
         Some(("QUORATE_SPEAKS", "1")),
     );
     let mut client = cluster.await_some("the node serves", |cluster| {
-        let is_ready = matches!(cluster.ask(0, "DBSIZE"), Some(Value::Int(_)));
+        let is_ready = matches!(cluster.try_run(0, "DBSIZE"), Some(Value::Int(_)));
         is_ready.then(|| cluster.connect(0))
     });
     assert_eq!(
-        shown(&client.ask("CONFIG GET stream-idmp-maxsize")),
+        format_reply(&client.run("CONFIG GET stream-idmp-maxsize")),
         "[stream-idmp-maxsize 100]"
     );
-    let refused = shown(&client.ask("CONFIG SET stream-idmp-duration 5"));
+    let refused = format_reply(&client.run("CONFIG SET stream-idmp-duration 5"));
     assert!(refused.contains("needs cluster version 2"), "{refused}");
     client.pipeline(&[FILL[0], FILL[3]]).unwrap();
     for line in [
@@ -136,6 +137,6 @@ fn cluster_version_1_refuses_them() {
         "XCFGSET s IDMP-MAXSIZE 1",
         "XIDMPRECORD s p i 9999999999999",
     ] {
-        assert!(client.ask(line).is_error("ERR"), "{line}");
+        assert!(client.run(line).is_error("ERR"), "{line}");
     }
 }

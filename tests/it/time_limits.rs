@@ -1,14 +1,14 @@
 //! Times at the limit of 64 bits, where a running node matters. Those of keys and fields are in
 //! `tests/golden/keys/extreme_times.txt`.
 
-use crate::kit::{Server, eventually, integer, ok, on_each, shown};
+use crate::kit::{Server, eventually, for_each_core_count, format_reply, integer, ok};
 
-const LATEST: &str = "9223372036854775807";
+const MAX_TIME: &str = "9223372036854775807";
 
 #[test]
 fn a_timeout_that_overflows_is_refused() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for command in [
         "WAIT 1",
         "WAITAOF 0 1",
@@ -17,22 +17,22 @@ fn a_timeout_that_overflows_is_refused() {
         "BZPOPMAX k",
     ] {
         wire.expect(&[(
-            &format!("{command} {LATEST}"),
+            &format!("{command} {MAX_TIME}"),
             "-ERR timeout is out of range",
         )]);
     }
-    let mut other = server.wire();
+    let mut other = server.client();
     other.run("PING");
     // 2^61 seconds are 0 ms in 64 bits.
-    for age in [LATEST, "2305843009213693952"] {
+    for age in [MAX_TIME, "2305843009213693952"] {
         assert_eq!(wire.run(&format!("CLIENT KILL MAXAGE {age}")), integer(0));
     }
 }
 
 #[test]
 fn the_longest_timeouts_do_not_end_early() {
-    on_each(|server| {
-        let (mut waiting, mut wire) = (server.wire(), server.wire());
+    for_each_core_count(|server| {
+        let (mut waiting, mut wire) = (server.client(), server.client());
         let id = waiting.run("CLIENT ID").int();
         for request in [
             "BLPOP k 9223360000000000",
@@ -55,25 +55,25 @@ fn the_longest_timeouts_do_not_end_early() {
 }
 
 #[test]
-fn the_latest_expiry_survives_a_checkpoint() {
-    on_each(|mut server| {
-        let mut wire = server.wire();
+fn the_maximum_expiry_survives_a_checkpoint() {
+    for_each_core_count(|mut server| {
+        let mut wire = server.client();
         wire.run("SET k v");
         let dump = wire.run("DUMP k");
         let mut restore = |ttl: &str, options: &str| {
             let mut words = vec![&b"RESTORE"[..], b"k", ttl.as_bytes(), dump.bytes()];
             words.extend(options.split(' ').map(str::as_bytes));
-            shown(&wire.call(&words))
+            format_reply(&wire.call(&words))
         };
         let refused = "-ERR invalid expire time in 'restore' command";
-        assert_eq!(restore(LATEST, "REPLACE"), refused);
+        assert_eq!(restore(MAX_TIME, "REPLACE"), refused);
         assert_eq!(
-            restore(LATEST, &format!("REPLACE ABSTTL IDLETIME {LATEST}")),
+            restore(MAX_TIME, &format!("REPLACE ABSTTL IDLETIME {MAX_TIME}")),
             "OK"
         );
         assert_eq!(wire.run("SAVE"), ok());
         server.stop(libc::SIGTERM);
-        server.begin();
-        assert_eq!(server.wire().run("PEXPIRETIME k"), integer(i64::MAX));
+        server.launch();
+        assert_eq!(server.client().run("PEXPIRETIME k"), integer(i64::MAX));
     });
 }

@@ -4,56 +4,56 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::kit::{
-    CORES, Cluster, Connection, PATIENCE, SMALL, Seed, Server, Value, command, eventually, field,
-    on_each, seed_of, shown,
+    CORES, Cluster, Connection, SMALL_LOG, SeededRng, Server, TEST_TIMEOUT, Value, command,
+    eventually, field, for_each_core_count, format_reply, seed_from_env,
 };
 
 fn open(server: &Server) -> Connection {
-    Connection::open(server.port(), PATIENCE).unwrap()
+    Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
 /// Plays steps: `who request => who hears this | ..`, in order for each of them. Who has a large letter speaks
 /// RESP3. `#who` is a client's id, `;` stands between requests that are sent in one piece. What is heard besides
 /// shows in the next step of who hears it; `*` stands for anything.
-fn play(server: &Server, steps: &str) {
+fn run_scenario(server: &Server, steps: &str) {
     let mut clients: BTreeMap<&str, Connection> = BTreeMap::new();
     let mut ids: Vec<(String, String)> = Vec::new();
     for step in steps.lines().map(str::trim) {
-        let (said, heard) = step.split_once(" => ").expect("a step");
-        let (who, request) = said.split_once(' ').expect("a request");
-        if !clients.contains_key(who) {
+        let (action, expectations) = step.split_once(" => ").expect("a step");
+        let (sender, request) = action.split_once(' ').expect("a request");
+        if !clients.contains_key(sender) {
             let mut connection = open(server);
-            let id = connection.ask("CLIENT ID").int().to_string();
-            ids.push((format!("#{who}"), id));
-            if who.chars().all(char::is_uppercase) {
-                connection.ask("HELLO 3");
+            let id = connection.run("CLIENT ID").int().to_string();
+            ids.push((format!("#{sender}"), id));
+            if sender.chars().all(char::is_uppercase) {
+                connection.run("HELLO 3");
             }
-            clients.insert(who, connection);
+            clients.insert(sender, connection);
         }
-        let named = |text: &str| {
-            let named = ids.iter();
-            named.fold(text.to_string(), |text, (name, id)| text.replace(name, id))
+        let with_ids = |text: &str| {
+            let with_ids = ids.iter();
+            with_ids.fold(text.to_string(), |text, (name, id)| text.replace(name, id))
         };
         let mut requests = Vec::new();
-        for request in named(request).split(';') {
+        for request in with_ids(request).split(';') {
             requests.extend(command(&request.split(' ').collect::<Vec<_>>()));
         }
-        clients.get_mut(who).unwrap().send(&requests).unwrap();
-        for line in heard.split(" | ") {
-            let (hearer, expected) = line.split_once(' ').expect("what is heard");
-            let value = clients.get_mut(hearer).expect("a client").reply();
+        clients.get_mut(sender).unwrap().send(&requests).unwrap();
+        for line in expectations.split(" | ") {
+            let (receiver, expected) = line.split_once(' ').expect("what is heard");
+            let value = clients.get_mut(receiver).expect("a client").reply();
             let value = value.unwrap_or_else(|error| panic!("{step}: {error}"));
             if expected != "*" {
-                assert_eq!(shown(&value), named(expected), "{step}");
+                assert_eq!(format_reply(&value), with_ids(expected), "{step}");
             }
         }
     }
 }
 
 #[test]
-fn who_has_read_a_key_is_told_once() {
-    on_each(|server| {
-        play(
+fn a_tracked_key_is_invalidated_once() {
+    for_each_core_count(|server| {
+        run_scenario(
             &server,
             "A CLIENT TRACKING ON;GET k => A OK | A nil
              b SET k 1 => b OK | A >[invalidate [k]]
@@ -85,17 +85,17 @@ fn who_has_read_a_key_is_told_once() {
 
 /// Each command of a script counts, also with keys that it does not name.
 #[test]
-fn keys_of_eventual_databases_are_remembered() {
-    on_each(|mut server| {
+fn keys_of_eventual_databases_are_tracked() {
+    for_each_core_count(|mut server| {
         server.stop(libc::SIGTERM);
         server.add_arguments(&["--eventual-databases", "14"]);
-        server.begin();
+        server.launch();
         let mut connection = open(&server);
-        connection.ask("SELECT 14");
+        connection.run("SELECT 14");
         eventually("it has its data", || {
-            connection.ask("SET k 1") == Value::Simple("OK".into())
+            connection.run("SET k 1") == Value::Simple("OK".into())
         });
-        play(
+        run_scenario(
             &server,
             "A SELECT 14;CLIENT TRACKING ON;GET k;MGET l m n o => A OK | A OK | A 1 | A *
              b SELECT 14;SET k 2 => b OK | b OK | A >[invalidate [k]]
@@ -108,11 +108,11 @@ fn keys_of_eventual_databases_are_remembered() {
 }
 
 #[test]
-fn what_a_script_reads_is_read() {
+fn keys_read_by_scripts_are_tracked() {
     for cores in CORES {
         let server = Server::start(cores, &[]);
-        let mut cache = Cache::begin(open(&server), "");
-        let mut writer = server.wire();
+        let mut cache = Cache::new(open(&server), "");
+        let mut writer = server.client();
         for (script, keys) in [("EVAL_RO", "KEYS[1]"), ("EVAL", "KEYS[1]"), ("EVAL", "'k'")] {
             let text = format!("return redis.call('GET', {keys})");
             let count = if keys == "'k'" { "0" } else { "1" };
@@ -122,15 +122,15 @@ fn what_a_script_reads_is_read() {
             cache.reply();
             writer.run("SET k 1");
             let message = cache.connection.reply().unwrap();
-            assert_eq!(shown(&message), ">[invalidate [k]]", "{request:?}");
+            assert_eq!(format_reply(&message), ">[invalidate [k]]", "{request:?}");
         }
     }
 }
 
 #[test]
-fn a_client_chooses_what_it_is_told() {
-    on_each(|server| {
-        play(
+fn optin_optout_noloop_and_bcast_filter_invalidations() {
+    for_each_core_count(|server| {
+        run_scenario(
             &server,
             "A CLIENT TRACKING ON OPTIN;GET {t}1 => A OK | A nil
              b SET {t}1 1 => b OK
@@ -152,7 +152,7 @@ fn a_client_chooses_what_it_is_told() {
              b SWAPDB 0 1 => b OK | A >[invalidate nil]
              A CLIENT TRACKING OFF;CLIENT TRACKINGINFO => A OK | A [flags [off] redirect :-1 prefixes []]",
         );
-        let info = || server.wire().run("INFO").text();
+        let info = || server.client().run("INFO").text();
         assert_eq!(field(&info(), "tracking_clients"), Some("0"));
         eventually("nothing is left of it", || {
             field(&info(), "tracking_total_prefixes") == Some("0")
@@ -161,9 +161,9 @@ fn a_client_chooses_what_it_is_told() {
 }
 
 #[test]
-fn another_connection_is_told_instead() {
-    on_each(|server| {
-        play(
+fn redirect_sends_invalidations_to_another_connection() {
+    for_each_core_count(|server| {
+        run_scenario(
             &server,
             "c SUBSCRIBE __redis__:invalidate => c [subscribe __redis__:invalidate :1]
              a CLIENT TRACKING ON REDIRECT 99999 => a -ERR The client ID you want redirect to does not exist
@@ -182,13 +182,13 @@ fn another_connection_is_told_instead() {
 
 /// A connection that waits for a key, or for other nodes, is told at once.
 #[test]
-fn who_waits_is_told_as_well() {
-    on_each(|server| {
-        let mut cache = Cache::begin(open(&server), "");
-        let mut writer = server.wire();
-        for waits in ["BLPOP l 0", "WAIT 1 0"] {
+fn a_blocked_client_receives_invalidations() {
+    for_each_core_count(|server| {
+        let mut cache = Cache::new(open(&server), "");
+        let mut writer = server.client();
+        for blocking in ["BLPOP l 0", "WAIT 1 0"] {
             cache.read("GET k", &["k"]);
-            cache.connection.send(waits.as_bytes()).unwrap();
+            cache.connection.send(blocking.as_bytes()).unwrap();
             cache.connection.send(b"\r\n").unwrap();
             eventually("it waits", || {
                 let info = writer.run("INFO clients").text();
@@ -196,31 +196,31 @@ fn who_waits_is_told_as_well() {
             });
             writer.run("SET k 1");
             let message = cache.connection.reply().unwrap();
-            assert_eq!(shown(&message), ">[invalidate [k]]", "{waits}");
+            assert_eq!(format_reply(&message), ">[invalidate [k]]", "{blocking}");
             writer.run("RPUSH l x");
-            if waits.starts_with("BLPOP") {
-                assert_eq!(shown(&cache.reply()), "[l x]");
+            if blocking.starts_with("BLPOP") {
+                assert_eq!(format_reply(&cache.reply()), "[l x]");
             }
         }
     });
 }
 
 #[test]
-fn what_has_no_room_is_told_as_changed() {
-    on_each(|server| {
-        server.wire().run("CONFIG SET tracking-table-max-keys 8");
-        let mut cache = Cache::begin(open(&server), "");
+fn keys_evicted_from_the_tracking_table_are_invalidated() {
+    for_each_core_count(|server| {
+        server.client().run("CONFIG SET tracking-table-max-keys 8");
+        let mut cache = Cache::new(open(&server), "");
         for number in 0..200 {
             cache.read(&format!("GET {number}"), &[&number.to_string()]);
         }
         let counted = |name: &str| {
-            let info = server.wire().run("INFO stats").text();
+            let info = server.client().run("INFO stats").text();
             field(&info, name).unwrap().parse::<usize>().unwrap()
         };
         assert!(counted("tracking_total_keys") <= 8 && counted("tracking_total_items") <= 8);
         eventually("the others are told", || {
-            cache.look();
-            cache.kept.len() == counted("tracking_total_keys")
+            cache.poll();
+            cache.entries.len() == counted("tracking_total_keys")
         });
     });
 }
@@ -228,17 +228,17 @@ fn what_has_no_room_is_told_as_changed() {
 /// A client that keeps what it reads.
 struct Cache {
     connection: Connection,
-    kept: BTreeMap<String, String>,
+    entries: BTreeMap<String, String>,
 }
 
 impl Cache {
-    fn begin(mut connection: Connection, options: &str) -> Cache {
-        connection.ask("HELLO 3");
+    fn new(mut connection: Connection, options: &str) -> Cache {
+        connection.run("HELLO 3");
         let on = format!("CLIENT TRACKING ON {options}");
-        assert_eq!(shown(&connection.ask(on.trim())), "OK");
+        assert_eq!(format_reply(&connection.run(on.trim())), "OK");
         Cache {
             connection,
-            kept: BTreeMap::new(),
+            entries: BTreeMap::new(),
         }
     }
 
@@ -251,22 +251,22 @@ impl Cache {
             };
             assert_eq!(message[0].text(), "invalidate");
             match &message[1] {
-                Value::Nil => self.kept.clear(),
+                Value::Nil => self.entries.clear(),
                 keys => keys.elements().iter().for_each(|key| {
-                    self.kept.remove(&key.text());
+                    self.entries.remove(&key.text());
                 }),
             }
         }
     }
 
     /// Takes what has come.
-    fn look(&mut self) {
+    fn poll(&mut self) {
         self.connection.send(b"PING\r\n").unwrap();
         self.reply();
     }
 
     /// Keeps what a request answers of these keys.
-    fn keep(&mut self, keys: &[&str]) {
+    fn cache_reply(&mut self, keys: &[&str]) {
         let reply = self.reply();
         let values = match &reply {
             Value::Array(values) => &values[..],
@@ -274,18 +274,18 @@ impl Cache {
         };
         assert_eq!(values.len(), keys.len(), "{reply:?}");
         for (key, value) in keys.iter().zip(values) {
-            self.kept.insert(key.to_string(), shown(value));
+            self.entries.insert(key.to_string(), format_reply(value));
         }
     }
 
     fn read(&mut self, request: &str, keys: &[&str]) {
         let request: Vec<&str> = request.split(' ').collect();
         self.connection.send(&command(&request)).unwrap();
-        self.keep(keys);
+        self.cache_reply(keys);
     }
 
     /// Reads in one piece, in all the ways that there are.
-    fn read_some(&mut self, seed: &mut Seed) {
+    fn read_some(&mut self, seed: &mut SeededRng) {
         let (mut requests, mut read) = (Vec::new(), Vec::new());
         for _ in 0..=seed.below(12) {
             let [one, other] = [*seed.pick(&KEYS), *seed.pick(&KEYS)];
@@ -307,7 +307,7 @@ impl Cache {
         for keys in read {
             match keys.is_empty() {
                 true => drop(self.reply()),
-                false => self.keep(&keys),
+                false => self.cache_reply(&keys),
             }
         }
     }
@@ -316,7 +316,7 @@ impl Cache {
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 /// Changes keys in all the ways that there are.
-fn change_some(connection: &mut Connection, seed: &mut Seed) {
+fn change_some(connection: &mut Connection, seed: &mut SeededRng) {
     let [one, other] = [*seed.pick(&KEYS), *seed.pick(&KEYS)];
     let value = seed.next();
     let request = match seed.below(100) {
@@ -330,23 +330,23 @@ fn change_some(connection: &mut Connection, seed: &mut Seed) {
         35..40 => format!("EVAL redis.call('SET','{one}','{value}') 0"),
         _ => format!("SET {one} {value}"),
     };
-    connection.ask(&request);
+    connection.run(&request);
 }
 
 /// Clients read and keep, others change; then, what is kept is what is there.
-fn expect_no_old_values(
+fn expect_no_stale_values(
     connect: &(dyn Fn(usize) -> Connection + Sync),
     nodes: usize,
     modes: &[&str],
 ) {
-    let seed = seed_of("QUORATE_TRACKING_SEED");
+    let seed = seed_from_env("QUORATE_TRACKING_SEED");
     println!("QUORATE_TRACKING_SEED={seed}");
     let is_over = AtomicBool::new(false);
     let mut caches: Vec<Cache> = std::thread::scope(|scope| {
         for number in 0..2 {
             let is_over = &is_over;
             scope.spawn(move || {
-                let mut seed = Seed::new(seed ^ (number as u64 + 1));
+                let mut seed = SeededRng::new(seed ^ (number as u64 + 1));
                 let mut connection = connect(number % nodes);
                 while !is_over.load(Ordering::SeqCst) {
                     change_some(&mut connection, &mut seed);
@@ -355,8 +355,8 @@ fn expect_no_old_values(
         }
         let readers = modes.iter().enumerate().map(|(number, mode)| {
             scope.spawn(move || {
-                let mut seed = Seed::new(seed ^ (number as u64 + 100));
-                let mut cache = Cache::begin(connect(number % nodes), mode);
+                let mut seed = SeededRng::new(seed ^ (number as u64 + 100));
+                let mut cache = Cache::new(connect(number % nodes), mode);
                 (0..300).for_each(|_| cache.read_some(&mut seed));
                 cache
             })
@@ -372,68 +372,68 @@ fn expect_no_old_values(
     let mut other = connect(0);
     for (cache, mode) in caches.iter_mut().zip(modes) {
         eventually(&format!("what '{mode}' keeps is what is there"), || {
-            cache.look();
-            let mut kept = cache.kept.iter();
-            kept.all(|(key, value)| shown(&other.ask(&format!("GET {key}"))) == *value)
+            cache.poll();
+            let mut cached = cache.entries.iter();
+            cached.all(|(key, value)| format_reply(&other.run(&format!("GET {key}"))) == *value)
         });
     }
 }
 
 #[test]
-fn nobody_keeps_an_old_value() {
-    on_each(|server| {
+fn no_cache_keeps_a_stale_value() {
+    for_each_core_count(|server| {
         let connect = |_| open(&server);
-        expect_no_old_values(&connect, 1, &["", "NOLOOP", "BCAST", "OPTOUT"]);
+        expect_no_stale_values(&connect, 1, &["", "NOLOOP", "BCAST", "OPTOUT"]);
     });
 }
 
 #[test]
-fn changes_on_any_node_are_heard_on_all() {
+fn writes_on_any_node_invalidate_caches_on_all() {
     let mut cluster = Cluster::of_three(&["--durability", "low"]);
-    expect_no_old_values(&|node| cluster.connect(node), 3, &["", "", "", "BCAST"]);
+    expect_no_stale_values(&|node| cluster.connect(node), 3, &["", "", "", "BCAST"]);
     // Who hears no leader any more is told before anything has changed.
-    let alone = cluster.follower();
-    let mut cache = Cache::begin(cluster.connect(alone), "");
+    let isolated = cluster.follower();
+    let mut cache = Cache::new(cluster.connect(isolated), "");
     cache.read("GET quiet", &["quiet"]);
-    for node in (0..3).filter(|node| *node != alone) {
+    for node in (0..3).filter(|node| *node != isolated) {
         cluster.kill(node);
     }
     let message = cache.connection.reply().unwrap();
-    assert_eq!(shown(&message), ">[invalidate nil]");
+    assert_eq!(format_reply(&message), ">[invalidate nil]");
 }
 
 /// A node that was away gets all keys at once: what its clients have read is old.
 #[test]
-fn a_checkpoint_of_another_node_is_heard() {
-    let mut cluster = Cluster::of_three(&SMALL);
-    let (leader, away) = (cluster.leader(), cluster.follower());
+fn installing_a_checkpoint_invalidates_caches() {
+    let mut cluster = Cluster::of_three(&SMALL_LOG);
+    let (leader, lagging) = (cluster.leader(), cluster.follower());
     let mut writer = cluster.connect(leader);
-    writer.ask("SET a old");
-    let mut reader = cluster.connect(away);
-    reader.ask("GET a");
-    reader.ask("CLIENT CONSISTENCY stale");
-    let mut cache = Cache::begin(reader, "");
+    writer.run("SET a old");
+    let mut reader = cluster.connect(lagging);
+    reader.run("GET a");
+    reader.run("CLIENT CONSISTENCY stale");
+    let mut cache = Cache::new(reader, "");
     cache.read("GET a", &["a"]);
-    cluster.pause(away);
+    cluster.pause(lagging);
     let written = cluster.number(leader, "raft_last_index");
-    writer.ask("SET a new");
+    writer.run("SET a new");
     let filler = "x".repeat(100_000);
     eventually("the log begins behind what it has", || {
         for number in 0..10 {
-            writer.ask(&format!("SET filler:{number} {filler}"));
+            writer.run(&format!("SET filler:{number} {filler}"));
         }
-        writer.ask("RAFT SNAPSHOT");
+        writer.run("RAFT SNAPSHOT");
         cluster.number(leader, "raft_purged_index") > written + 10
     });
-    cluster.resume(away);
+    cluster.resume(lagging);
     eventually("it keeps what is there", || {
-        cache.look();
-        if !cache.kept.contains_key("a") {
+        cache.poll();
+        if !cache.entries.contains_key("a") {
             cache.read("GET a", &["a"]);
         }
-        cache.kept["a"] == "new"
+        cache.entries["a"] == "new"
     });
     eventually("it was a checkpoint", || {
-        cluster.number(away, "raft_snapshots_taken") > 0
+        cluster.number(lagging, "raft_snapshots_taken") > 0
     });
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::kit::{
-    PATIENCE, Server, Value, Wire, bulk, command, error, eventually, integer, ok, on_each,
+    Server, TEST_TIMEOUT, TestClient, Value, bulk, command, error, eventually, for_each_core_count,
+    integer, ok,
 };
 
 fn queued() -> Value {
@@ -13,9 +14,9 @@ fn queued() -> Value {
 }
 
 #[test]
-fn a_transaction_over_all_shards_is_one() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn a_transaction_spans_all_shards() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         assert_eq!(wire.run("MULTI"), ok());
         for number in 0..64 {
             assert_eq!(wire.run(&format!("INCRBY sum:{number} {number}")), queued());
@@ -23,7 +24,7 @@ fn a_transaction_over_all_shards_is_one() {
         assert_eq!(wire.run("MGET sum:1 sum:2 sum:63"), queued());
         assert_eq!(wire.run("PING"), queued());
         // Nothing of it is to be seen before.
-        assert_eq!(server.wire().run("EXISTS sum:1 sum:2"), integer(0));
+        assert_eq!(server.client().run("EXISTS sum:1 sum:2"), integer(0));
         let Value::Array(replies) = wire.run("EXEC") else {
             panic!("no replies");
         };
@@ -40,9 +41,9 @@ fn a_transaction_over_all_shards_is_one() {
 }
 
 #[test]
-fn errors_of_a_transaction() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn transaction_errors_match_redis() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         assert_eq!(wire.run("EXEC"), error("ERR EXEC without MULTI"));
         assert_eq!(wire.run("DISCARD"), error("ERR DISCARD without MULTI"));
         assert_eq!(wire.run("MULTI"), ok());
@@ -86,18 +87,18 @@ fn errors_of_a_transaction() {
 }
 
 #[test]
-fn the_nodes_own_commands_run_at_exec_in_their_places() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn node_local_commands_run_at_exec_in_order() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         let name = "CLIENT SETNAME me";
-        let own = ["CONFIG SET timeout 77", name, "SELECT 3"];
-        let untouched = |wire: &mut Wire| {
+        let local_commands = ["CONFIG SET timeout 77", name, "SELECT 3"];
+        let untouched = |wire: &mut TestClient| {
             let timeout = wire.run("CONFIG GET timeout");
             assert_eq!(timeout.elements()[1], bulk("0"));
             assert_eq!(wire.run("CLIENT GETNAME"), Value::Nil);
             assert_eq!(wire.run("GET here"), bulk("0"));
         };
-        let queue = |wire: &mut Wire, commands: &[&str]| {
+        let queue = |wire: &mut TestClient, commands: &[&str]| {
             assert_eq!(wire.run("MULTI"), ok());
             for command in commands {
                 assert_eq!(wire.run(command), queued(), "{command}");
@@ -105,16 +106,16 @@ fn the_nodes_own_commands_run_at_exec_in_their_places() {
         };
         wire.run("SET here 0");
         // None of it after DISCARD, a refused command, or for a watched key.
-        queue(&mut wire, &own);
+        queue(&mut wire, &local_commands);
         assert_eq!(wire.run("DISCARD"), ok());
         untouched(&mut wire);
-        queue(&mut wire, &own);
+        queue(&mut wire, &local_commands);
         wire.run("NOSUCH");
         assert!(matches!(wire.run("EXEC"), Value::Error(_)));
         untouched(&mut wire);
         wire.run("WATCH watched");
-        server.wire().run("SET watched x");
-        queue(&mut wire, &own);
+        server.client().run("SET watched x");
+        queue(&mut wire, &local_commands);
         assert_eq!(wire.run("EXEC"), Value::Nil);
         untouched(&mut wire);
         // All of it, each in its place, and nothing behind EXEC before.
@@ -156,12 +157,12 @@ fn the_nodes_own_commands_run_at_exec_in_their_places() {
         let timeout = wire.run("CONFIG GET timeout");
         assert_eq!(timeout.elements()[1], bulk("77"));
         // A client that says no more is still answered.
-        let mut brief = server.wire();
-        brief.send("MULTI\r\nINCR here\r\nINFO keyspace\r\nEXEC\r\n");
-        brief.finish();
-        assert_eq!(brief.replies(3)[2], queued());
-        assert_eq!(brief.reply().elements().len(), 2);
-        brief.expect_close();
+        let mut half_closed = server.client();
+        half_closed.send("MULTI\r\nINCR here\r\nINFO keyspace\r\nEXEC\r\n");
+        half_closed.shutdown_write();
+        assert_eq!(half_closed.replies(3)[2], queued());
+        assert_eq!(half_closed.reply().elements().len(), 2);
+        half_closed.expect_close();
         // More of them than replies may wait at a time.
         wire.run("MULTI");
         wire.send("SLOWLOG LEN\r\n".repeat(70_000));
@@ -178,13 +179,13 @@ fn the_nodes_own_commands_run_at_exec_in_their_places() {
 }
 
 #[test]
-fn a_watched_key_that_changes_undoes_the_transaction() {
-    on_each(|server| {
-        let mut one = server.wire();
-        let mut two = server.wire();
+fn changing_a_watched_key_aborts_the_transaction() {
+    for_each_core_count(|server| {
+        let mut one = server.client();
+        let mut two = server.client();
         for number in 0..32 {
             let key = format!("w:{number}");
-            let attempt = |one: &mut crate::kit::Wire| {
+            let attempt = |one: &mut crate::kit::TestClient| {
                 one.run("MULTI");
                 one.run(&format!("SET {key} one"));
                 one.run(&format!("SET other:{number} one"));
@@ -231,9 +232,9 @@ fn a_watched_key_that_changes_undoes_the_transaction() {
 }
 
 #[test]
-fn a_watched_key_that_expires_undoes_the_transaction() {
-    on_each(|server| {
-        let mut wire = server.wire();
+fn expiry_of_a_watched_key_aborts_the_transaction() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         eventually("it is watched before it is due", || {
             wire.run("UNWATCH");
             wire.run("SET brief x PX 1000");
@@ -255,21 +256,21 @@ fn a_watched_key_that_expires_undoes_the_transaction() {
 /// Many connections move money between accounts on all shards, optimistically (WATCH) and in one
 /// go (MULTI); readers see the same sum at all times.
 #[test]
-fn money_moves_and_none_is_lost() {
+fn concurrent_transfers_preserve_the_total() {
     const ACCOUNTS: usize = 16;
-    const EACH: usize = 150;
-    on_each(|server| {
-        let mut wire = server.wire();
+    const TRANSFERS_PER_WORKER: usize = 150;
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         for account in 0..ACCOUNTS {
             wire.run(&format!("SET account:{account} 100"));
         }
         std::thread::scope(|scope| {
             for worker in 0..4 {
                 let server = &server;
-                scope.spawn(move || move_money(server, worker, EACH, ACCOUNTS));
+                scope.spawn(move || move_money(server, worker, TRANSFERS_PER_WORKER, ACCOUNTS));
             }
             let all: Vec<String> = (0..ACCOUNTS).map(|at| format!("account:{at}")).collect();
-            let mut reader = server.wire();
+            let mut reader = server.client();
             for _ in 0..300 {
                 let sum = reader.run(&format!("MGET {}", all.join(" ")));
                 let sum: i64 = sum
@@ -284,7 +285,7 @@ fn money_moves_and_none_is_lost() {
 }
 
 fn move_money(server: &Server, worker: usize, times: usize, accounts: usize) {
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let mut done = 0;
     let mut attempt = worker;
     while done < times {
@@ -302,21 +303,21 @@ fn move_money(server: &Server, worker: usize, times: usize, accounts: usize) {
         } else {
             wire.run(&format!("WATCH account:{from} account:{to}"));
             let read = wire.run(&format!("MGET account:{from} account:{to}"));
-            let held: Vec<i64> = read
+            let balances: Vec<i64> = read
                 .elements()
                 .iter()
                 .map(|value| value.text().parse().unwrap())
                 .collect();
             wire.run("MULTI");
-            wire.run(&format!("SET account:{from} {}", held[0] - 5));
-            wire.run(&format!("SET account:{to} {}", held[1] + 5));
+            wire.run(&format!("SET account:{from} {}", balances[0] - 5));
+            wire.run(&format!("SET account:{to} {}", balances[1] + 5));
             done += usize::from(wire.run("EXEC") != Value::Nil);
         }
     }
 }
 
 /// What another client sends between WATCH and EXEC, and whether it changes the key.
-const BETWEEN: &[(&str, bool)] = &[
+const INTERLEAVED_WRITES: &[(&str, bool)] = &[
     ("GETEX k PERSIST", false),
     ("PERSIST k", false),
     ("EXPIRE k 100 XX", false),
@@ -328,10 +329,10 @@ const BETWEEN: &[(&str, bool)] = &[
 ];
 
 #[test]
-fn what_changes_nothing_refuses_no_transaction() {
-    on_each(|server| {
-        let (mut wire, mut other) = (server.wire(), server.wire());
-        for (words, changes) in BETWEEN {
+fn a_no_op_write_does_not_abort_a_watch() {
+    for_each_core_count(|server| {
+        let (mut wire, mut other) = (server.client(), server.client());
+        for (words, changes) in INTERLEAVED_WRITES {
             // The same change in both databases at once: to exchange them is a change, too.
             for line in [
                 "MULTI", "SELECT 1", "SET k v", "SELECT 0", "SET k v", "EXEC",
@@ -350,9 +351,9 @@ fn what_changes_nothing_refuses_no_transaction() {
 /// Where EXEC is refused, a SELECT before it did nothing: what follows in the pipeline goes where the
 /// connection was.
 #[test]
-fn a_refused_transaction_selects_no_database() {
-    on_each(|server| {
-        let (mut wire, mut other) = (server.wire(), server.wire());
+fn an_aborted_transaction_selects_no_database() {
+    for_each_core_count(|server| {
+        let (mut wire, mut other) = (server.client(), server.client());
         for (changes, db) in [(true, 0), (false, 1)] {
             wire.run("WATCH k");
             if changes {
@@ -370,8 +371,8 @@ fn a_refused_transaction_selects_no_database() {
 
 #[test]
 fn multi_key_commands_over_shards() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         let pairs: String = (0..50).map(|at| format!(" k:{at} v:{at}")).collect();
         let keys: String = (0..50).map(|at| format!(" k:{at}")).collect();
         assert_eq!(wire.run(&format!("MSET{pairs}")), ok());
@@ -387,9 +388,9 @@ fn multi_key_commands_over_shards() {
         assert_eq!(wire.run("RENAME nosuch x"), error("ERR no such key"));
         assert_eq!(wire.run("RENAMENX r:1 r:2"), integer(0));
         assert_eq!(wire.run("DBSIZE"), integer(50 + 3 + 20));
-        let gone: String = (0..50).map(|at| format!(" k:{at} r:{at} c:{at}")).collect();
-        assert_eq!(wire.run(&format!("EXISTS{gone}")), integer(70));
-        assert_eq!(wire.run(&format!("DEL{gone}")), integer(70));
+        let all_keys: String = (0..50).map(|at| format!(" k:{at} r:{at} c:{at}")).collect();
+        assert_eq!(wire.run(&format!("EXISTS{all_keys}")), integer(70));
+        assert_eq!(wire.run(&format!("DEL{all_keys}")), integer(70));
         assert_eq!(wire.run("UNLINK f:1 f:2 f:3 f:4"), integer(3));
         assert_eq!(wire.run("DBSIZE"), integer(0));
         for at in 0..10 {
@@ -411,14 +412,14 @@ fn multi_key_commands_over_shards() {
 
 /// Registers written in pairs on different shards by one command are never seen apart.
 #[test]
-fn a_read_over_shards_sees_one_cut() {
-    on_each(|server| {
-        let (server, read_enough, begun) = (&server, &AtomicBool::new(false), Instant::now());
-        let over = move || read_enough.load(Ordering::SeqCst) || begun.elapsed() > PATIENCE;
+fn a_cross_shard_read_sees_a_consistent_snapshot() {
+    for_each_core_count(|server| {
+        let (server, read_enough, started) = (&server, &AtomicBool::new(false), Instant::now());
+        let over = move || read_enough.load(Ordering::SeqCst) || started.elapsed() > TEST_TIMEOUT;
         std::thread::scope(|scope| {
             for writer in 0..3 {
                 scope.spawn(move || {
-                    let mut wire = server.wire();
+                    let mut wire = server.client();
                     let mut at = 0;
                     while !over() {
                         at += 1;
@@ -427,7 +428,7 @@ fn a_read_over_shards_sees_one_cut() {
                     }
                 });
             }
-            let mut wire = server.wire();
+            let mut wire = server.client();
             let (mut reads, mut seen) = (0, HashSet::new());
             while !over() {
                 let read = wire.run("MGET cut:a cut:b cut:c");

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 use std::process::Command;
 
-use crate::http::{self, Answer};
+use crate::http::{self, HttpResponse};
 use crate::kit::{Server, Value, bulk, eventually, ok, program};
 
 /// What some reader takes for the end of a line.
@@ -25,9 +25,9 @@ fn expect_no_forged_line(what: &str, text: &str) {
 }
 
 #[test]
-fn not_in_info_metrics_or_the_log() {
+fn no_injection_into_info_metrics_or_the_log() {
     let (server, client) = http::start(&[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for one in BREAKS {
         let text = forgery(&[one]) + " not found";
         let reply = wire.call(&["EVAL", "return redis.error_reply(ARGV[1])", "0", &text]);
@@ -40,25 +40,25 @@ fn not_in_info_metrics_or_the_log() {
     expect_no_forged_line("INFO", &info);
     let errors = "errorstat_ERR:count=1\r\nerrorstat_x:count=3\r\nerrorstat_x_forged_1:count=5\r\n";
     assert!(info.contains(errors), "{info}");
-    let metrics = client.ask("GET /metrics").text();
+    let metrics = client.request("GET /metrics").text();
     assert!(
         metrics.contains("redis_errors_total{err=\"x_forged_1\"} 5\n"),
         "{metrics}"
     );
     expect_no_forged_line("metrics", &metrics);
     eventually("the script's line is logged", || {
-        server.said().contains("forged")
+        server.output().contains("forged")
     });
-    expect_no_forged_line("the log", &server.said());
+    expect_no_forged_line("the log", &server.output());
 }
 
 #[test]
-fn not_in_fields_of_info_that_show_settings() {
+fn no_injection_through_settings() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join(forgery(&BREAKS));
     std::fs::write(&file, "").unwrap();
     let server = Server::start_from(&file, 1);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let info = wire.run("INFO server").text();
     assert!(info.contains("x\\r\\nforged:1"), "{info}");
     expect_no_forged_line("INFO", &info);
@@ -70,9 +70,9 @@ fn not_in_fields_of_info_that_show_settings() {
 }
 
 #[test]
-fn not_in_error_or_status_replies() {
+fn no_injection_into_error_or_status_replies() {
     let server = Server::start(1, &[]);
-    let (mut wire, text) = (server.wire(), "x\r\n+forged\r\n");
+    let (mut wire, text) = (server.client(), "x\r\n+forged\r\n");
     for request in [
         &[text][..],
         &["CLIENT", text],
@@ -92,9 +92,9 @@ fn not_in_error_or_status_replies() {
 }
 
 #[test]
-fn not_in_lists_of_clients_or_users() {
+fn no_injection_into_client_or_user_lists() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for text in ["x forged=1", "x\nforged", "x\u{2028}forged"] {
         assert!(wire.call(&["CLIENT", "SETNAME", text]).is_error("ERR"));
         assert!(
@@ -115,7 +115,7 @@ fn not_in_lists_of_clients_or_users() {
     }
     let name = forgery(&["\x1c", "\u{2028}", "\u{a0}"]);
     assert_eq!(wire.call(&["ACL", "SETUSER", &name, "on", "nopass"]), ok());
-    let mut other = server.wire();
+    let mut other = server.client();
     assert_eq!(other.call(&["AUTH", &name, "any"]), ok());
     assert!(other.run("GET k").is_error("NOPERM"));
     let log = wire.run("ACL LOG");
@@ -135,12 +135,12 @@ fn not_in_lists_of_clients_or_users() {
 }
 
 #[test]
-fn not_in_events_headers_or_json_lines() {
+fn no_injection_into_events_headers_or_json_lines() {
     let (server, client) = http::start(&["--change-feed-size", "1mb"]);
-    let (mut wire, text) = (server.wire(), "x\r\n\r\ndata: forged\n\n\"}");
+    let (mut wire, text) = (server.client(), "x\r\n\r\ndata: forged\n\n\"}");
     let mut streams = ["GET /v1/subscribe?pattern=x*", "GET /v1/changes"].map(|line| {
         let mut stream = client.send(line, b"");
-        assert_eq!(Answer::head(&mut stream).unwrap().status, 200);
+        assert_eq!(HttpResponse::head(&mut stream).unwrap().status, 200);
         stream
     });
     wire.call(&["PUBLISH", text, text]);
@@ -161,9 +161,9 @@ fn not_in_events_headers_or_json_lines() {
         "0",
         "MOVED 1 x\r\nforged: 1",
     ];
-    let answer = client.command("", &serde_json::to_string(&script).unwrap());
+    let response = client.command("", &serde_json::to_string(&script).unwrap());
     assert_eq!(
-        (answer.header("quorate-leader"), answer.header("forged")),
+        (response.header("quorate-leader"), response.header("forged")),
         ("x", "")
     );
 

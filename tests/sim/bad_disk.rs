@@ -16,8 +16,8 @@ use crate::workload::Worker;
 const RECOVERY: Duration = Duration::from_secs(12);
 
 /// Degrades all stores of one machine, then restarts whoever leads, while the disk stays as it is.
-pub async fn story(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Option<()> {
-    let leader = || cluster.machines.iter().find(|one| one.leads());
+pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Option<()> {
+    let leader = || cluster.machines.iter().find(|one| one.is_leader());
     let victim = [leader()?, cluster.any()][sim::below(2) as usize];
     if !all_are_voters(cluster) {
         return None;
@@ -53,18 +53,18 @@ pub async fn story(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Op
 }
 
 async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, what: &str) {
-    let begun = Instant::now();
+    let started = Instant::now();
     for machine in cluster.with_data() {
         loop {
             let (client, session) = (client(machine.number), machine.connect().unwrap());
             let served = async {
                 client.write_last(&session).await?;
-                client.read_single(&session, 0).await
+                client.read_register(&session, 0).await
             };
             let Err(refusal) = served.await else { break };
-            if begun.elapsed() > RECOVERY {
-                let (node, why) = (machine.number, refusal.why);
-                return cluster.alarm(format!("{what} and node {node} does not serve: {why}"));
+            if started.elapsed() > RECOVERY {
+                let (node, reason) = (machine.number, refusal.reason);
+                return cluster.alarm(format!("{what} and node {node} does not serve: {reason}"));
             }
             pause(50, 100).await;
         }
@@ -74,11 +74,11 @@ async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, 
 #[test]
 fn a_cluster_with_one_bad_disk_elects_and_serves() {
     for seed in 0..60 {
-        let mut plan = Plan::of_three(seed, &[Fault::BadDisk]);
+        let mut plan = Plan::three_nodes(seed, &[Fault::BadDisk]);
         plan.setup.has_witness = seed % 3 == 1;
         plan.setup.has_zones = seed % 3 == 2;
         plan.setup.cores = [1, 3][seed as usize % 2];
-        plan.length = Duration::from_secs(3);
-        crate::seeds::expect_told(&plan);
+        plan.duration = Duration::from_secs(3);
+        crate::seeds::expect_scenario_passes(&plan);
     }
 }

@@ -6,33 +6,33 @@ use std::time::Duration;
 use adya::{Valid, Workload};
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
-use crate::history::{Event, Kind, check, lines};
+use crate::history::{Event, Kind, check, to_json_lines};
 use crate::pipelines;
-use crate::record::{Act, Given, History, Popped, Single};
+use crate::record::{History, KeyOp, KeyRequest, Popped, StreamDelivery};
 
 /// One key: a text, or a queue as the text of its elements.
 #[derive(Clone, Debug)]
-struct Key;
+struct KeyModel;
 
-impl Model for Key {
+impl Model for KeyModel {
     type State = Option<String>;
-    type Op = Act;
+    type Op = KeyOp;
     type Metadata = ();
 
     fn init() -> Self::State {
         None
     }
 
-    fn step(state: &Self::State, act: &Act) -> (bool, Self::State) {
-        match act {
-            Act::Set(value) => (true, Some(value.clone())),
-            Act::Append(value, length) => {
+    fn step(state: &Self::State, op: &KeyOp) -> (bool, Self::State) {
+        match op {
+            KeyOp::Set(value) => (true, Some(value.clone())),
+            KeyOp::Append(value, length) => {
                 let after = state.clone().unwrap_or_default() + value;
-                let fits = length.is_none_or(|length| length == after.len() as i64);
-                (fits, Some(after))
+                let is_legal = length.is_none_or(|length| length == after.len() as i64);
+                (is_legal, Some(after))
             }
-            Act::Get(value) => (value == state, state.clone()),
-            Act::Pop(popped) => {
+            KeyOp::Get(value) => (value == state, state.clone()),
+            KeyOp::Pop(popped) => {
                 let text = state.as_deref().unwrap_or_default();
                 let (first, rest) = text.split_at(text.find(';').map_or(0, |end| end + 1));
                 let rest = Some(rest.to_string()).filter(|rest| !rest.is_empty());
@@ -48,58 +48,58 @@ impl Model for Key {
 
 /// A stricter history that is much faster to decide: an uncertain write ends with the first reply that shows it, and
 /// is left out if none does.
-fn likely_history(singles: &[&Single]) -> Vec<Single> {
-    let shows = |one: &Single, value: &str| match &one.act {
-        Act::Get(Some(text)) | Act::Pop(Popped::One(text)) => {
+fn likely_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
+    let shows = |one: &KeyRequest, value: &str| match &one.op {
+        KeyOp::Get(Some(text)) | KeyOp::Pop(Popped::One(text)) => {
             let mut shown = text.split_inclusive(';');
             shown.any(|part| value.split_inclusive(';').any(|own| own == part))
         }
         _ => false,
     };
-    let narrowed = |one: &&Single| match &one.act {
-        Act::Set(value) | Act::Append(value, _) if one.ended == u64::MAX => {
-            let showing = singles.iter().filter(|other| shows(other, value));
-            let ended = showing.map(|other| other.ended).min()?.max(one.begun);
-            Some(Single {
+    let narrowed = |one: &&KeyRequest| match &one.op {
+        KeyOp::Set(value) | KeyOp::Append(value, _) if one.ended == u64::MAX => {
+            let showing = ops.iter().filter(|other| shows(other, value));
+            let ended = showing.map(|other| other.ended).min()?.max(one.started);
+            Some(KeyRequest {
                 ended,
                 ..(*one).clone()
             })
         }
         _ => Some((*one).clone()),
     };
-    singles.iter().filter_map(narrowed).collect()
+    ops.iter().filter_map(narrowed).collect()
 }
 
-fn key_is_linearizable(key: u64, singles: &[&Single]) -> Result<(), String> {
-    let operation = |one: &&Single| Operation::<Key> {
+fn key_is_linearizable(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
+    let operation = |one: &&KeyRequest| Operation::<KeyModel> {
         client_id: Some(one.client as u32),
-        call_time: one.begun as i64,
+        call_time: one.started as i64,
         return_time: one.ended.min(i64::MAX as u64) as i64,
-        op: one.act.clone(),
+        op: one.op.clone(),
         metadata: None,
     };
-    let likely = likely_history(singles);
+    let likely = likely_history(ops);
     let history: Vec<_> = likely.iter().map(|one| operation(&one)).collect();
     if check_operations_timeout(&history, Duration::from_secs(10)) == CheckResult::Ok {
         return Ok(());
     }
-    let history: Vec<_> = singles.iter().map(operation).collect();
+    let history: Vec<_> = ops.iter().map(operation).collect();
     match check_operations_timeout(&history, Duration::from_secs(300)) {
         CheckResult::Ok => Ok(()),
         CheckResult::Illegal => {
-            let mut lines: Vec<&&Single> = singles.iter().collect();
-            lines.sort_by_key(|one| one.begun);
+            let mut lines: Vec<&&KeyRequest> = ops.iter().collect();
+            lines.sort_by_key(|one| one.started);
             let lines = lines.iter().map(|one| {
                 format!(
                     "{:>12} {:>12} client {} {:?}",
-                    one.begun / 1000,
+                    one.started / 1000,
                     if one.ended == u64::MAX {
                         0
                     } else {
                         one.ended / 1000
                     },
                     one.client,
-                    one.act
+                    one.op
                 )
             });
             let lines: Vec<String> = lines.collect();
@@ -113,28 +113,22 @@ fn key_is_linearizable(key: u64, singles: &[&Single]) -> Result<(), String> {
 }
 
 /// Whether every key is linearizable.
-pub fn singles(singles: &[Single]) -> Result<(), String> {
-    let mut keys: BTreeMap<u64, Vec<&Single>> = BTreeMap::new();
-    for one in singles {
+pub fn single_keys(ops: &[KeyRequest]) -> Result<(), String> {
+    let mut keys: BTreeMap<u64, Vec<&KeyRequest>> = BTreeMap::new();
+    for one in ops {
         // A read that brought nothing says nothing.
-        if one.ended != u64::MAX || !matches!(one.act, Act::Get(_)) {
+        if one.ended != u64::MAX || !matches!(one.op, KeyOp::Get(_)) {
             keys.entry(one.key).or_default().push(one);
         }
     }
-    for (key, singles) in keys {
+    for (key, ops) in keys {
         // A read can take effect together with an equal one that lies within it. Each such read would double the search.
-        let is_implied = |read: &Single| {
-            let is_within = |one: &Single| read.begun < one.begun && one.ended < read.ended;
-            matches!(read.act, Act::Get(_))
-                && singles
-                    .iter()
-                    .any(|one| is_within(one) && one.act == read.act)
+        let is_implied = |read: &KeyRequest| {
+            let is_within = |one: &KeyRequest| read.started < one.started && one.ended < read.ended;
+            matches!(read.op, KeyOp::Get(_))
+                && ops.iter().any(|one| is_within(one) && one.op == read.op)
         };
-        let needed: Vec<&Single> = singles
-            .iter()
-            .copied()
-            .filter(|one| !is_implied(one))
-            .collect();
+        let needed: Vec<&KeyRequest> = ops.iter().copied().filter(|one| !is_implied(one)).collect();
         key_is_linearizable(key, &needed)?;
     }
     Ok(())
@@ -150,17 +144,17 @@ fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
             "not strictly serializable: {:?} {:?}\n{}",
             report.anomaly_types,
             report.anomalies,
-            lines(events)
+            to_json_lines(events)
         )),
     }
 }
 
 /// Whether each entry of a stream went to one consumer of its group, and none came back that was acknowledged.
-pub fn given(given: &[Given]) -> Result<(), String> {
+pub fn stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
     let mut owners: BTreeMap<(u64, &str), u64> = BTreeMap::new();
-    for one in given {
+    for one in deliveries {
         let owner = *owners.entry((one.key, &one.id)).or_insert(one.client);
-        if owner != one.client || one.is_back {
+        if owner != one.client || one.was_acked {
             return Err(format!(
                 "a group gave an entry twice: {one:?}, first to {owner}"
             ));
@@ -170,16 +164,19 @@ pub fn given(given: &[Given]) -> Result<(), String> {
 }
 
 /// The part of [`all`] that is quick even where a run has ended with requests in flight.
-pub fn piped(history: &History) -> Result<(), String> {
-    pipelines::check(&history.piped.borrow(), &history.piped_texts.borrow())
+pub fn pipelined(history: &History) -> Result<(), String> {
+    pipelines::check(
+        &history.pipelined.borrow(),
+        &history.pipelined_values.borrow(),
+    )
 }
 
 /// Whether all that was recorded fits one order of events in real time.
 pub fn all(history: &History) -> Result<(), String> {
-    piped(history)?;
-    singles(&history.singles.borrow())?;
-    singles(&history.queues.borrow()).map_err(|why| format!("a queue: {why}"))?;
-    given(&history.given.borrow())?;
+    pipelined(history)?;
+    single_keys(&history.registers.borrow())?;
+    single_keys(&history.queues.borrow()).map_err(|reason| format!("a queue: {reason}"))?;
+    stream_deliveries(&history.deliveries.borrow())?;
     serializable(&history.lists.borrow(), Workload::ListAppend)?;
-    serializable(&history.texts.borrow(), Workload::RwRegister)
+    serializable(&history.strings.borrow(), Workload::RwRegister)
 }

@@ -11,19 +11,19 @@ use quorate::client::{Client, ClientView, Clients, Wait};
 use quorate::config::{Config, Name};
 use quorate::metrics::Counters;
 use quorate::node::Engine;
-use quorate::node::simulated::Wires;
+use quorate::node::simulated::SimulatedFront;
 use quorate::resp::{Args, Decoded, Decoder};
 
 use crate::reply::Reply;
 
 /// The connections of one core of one process.
 #[derive(Default)]
-pub struct Desk {
+pub struct SimConnections {
     connections: BTreeMap<u64, Connection>,
     next: u64,
     open: bool,
     /// What connections waited for that are closed.
-    left: Vec<Wait>,
+    abandoned_waits: Vec<Wait>,
 }
 
 #[derive(Default)]
@@ -32,11 +32,11 @@ struct Connection {
     /// Requests that were not taken yet.
     requests: VecDeque<String>,
     /// Who waits for the replies, in order.
-    awaited: VecDeque<oneshot::Sender<Reply>>,
+    reply_senders: VecDeque<oneshot::Sender<Reply>>,
 }
 
-impl Desk {
-    pub fn new() -> Rc<RefCell<Desk>> {
+impl SimConnections {
+    pub fn new() -> Rc<RefCell<SimConnections>> {
         Rc::default()
     }
 
@@ -52,12 +52,13 @@ impl Desk {
     /// A connection is gone.
     pub fn close(&mut self, id: u64) {
         if let Some(mut connection) = self.connections.remove(&id) {
-            self.left.extend(connection.client.blocking.leave());
+            self.abandoned_waits
+                .extend(connection.client.blocking.cancel());
         }
     }
 
     /// Queues a request of words without blanks. The reply never comes where the process dies before.
-    pub fn ask(&mut self, id: u64, request: &str) -> oneshot::Receiver<Reply> {
+    pub fn send(&mut self, id: u64, request: &str) -> oneshot::Receiver<Reply> {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.requests.push_back(format!("{request}\r\n"));
         }
@@ -68,7 +69,7 @@ impl Desk {
     pub fn listen(&mut self, id: u64) -> oneshot::Receiver<Reply> {
         let (sender, receiver) = oneshot::channel();
         if let Some(connection) = self.connections.get_mut(&id) {
-            connection.awaited.push_back(sender);
+            connection.reply_senders.push_back(sender);
         }
         receiver
     }
@@ -82,14 +83,14 @@ fn with_args<R>(request: &str, run: impl FnOnce(Args<'_>) -> R) -> R {
     run(Args::new(decoder.inline(), decoder.spans()))
 }
 
-impl Clients for Desk {
+impl Clients for SimConnections {
     fn client(&mut self, id: u64) -> Option<&mut Client> {
         self.connections.get_mut(&id).map(|one| &mut one.client)
     }
 
-    fn each(&mut self, show: &mut dyn FnMut(ClientView<'_>)) {
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
         for (id, one) in &self.connections {
-            show(ClientView {
+            visit(ClientView {
                 id: *id,
                 session: &one.client.session,
                 descriptor: 0,
@@ -106,14 +107,14 @@ impl Clients for Desk {
         self.close(id);
     }
 
-    fn take_left(&mut self) -> Vec<Wait> {
-        std::mem::take(&mut self.left)
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.abandoned_waits)
     }
 
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
 }
 
-impl Wires for Desk {
+impl SimulatedFront for SimConnections {
     fn open(&mut self) {
         self.open = true;
     }
@@ -124,7 +125,7 @@ impl Wires for Desk {
             return false;
         }
         for (id, one) in &mut self.connections {
-            while engine.has_room()
+            while engine.has_capacity()
                 && let Some(request) = one.requests.front()
             {
                 let flow = with_args(request, |args| {
@@ -145,9 +146,9 @@ impl Wires for Desk {
         for one in self.connections.values_mut() {
             while let Some((reply, length)) = Reply::read(&one.client.out) {
                 one.client.out.drain(..length);
-                if let Some(awaited) = one.awaited.pop_front() {
+                if let Some(sender) = one.reply_senders.pop_front() {
                     // Who asked may have given up.
-                    let _ = awaited.send(reply);
+                    let _ = sender.send(reply);
                 }
                 if one.client.out.is_empty() {
                     break;

@@ -18,7 +18,7 @@ use quorate::raft::{Role, probe};
 use quorate::rt;
 use quorate::rt::sim::{self, Process};
 
-use crate::client::Desk;
+use crate::client::SimConnections;
 use crate::disk::{Disk, DiskLog};
 use crate::durability::{self, Entries};
 use crate::reply::Reply;
@@ -38,7 +38,7 @@ pub struct Setup {
     pub votes_unsynced: bool,
     pub reads_by_lease: bool,
     /// Memory is full from the start: all that comes needs room, which keys with an expiry make.
-    pub is_full: bool,
+    pub is_memory_full: bool,
     /// The last founder's node is a witness.
     pub has_witness: bool,
     /// The first machines, more than half of them, are one zone, the others another one.
@@ -63,7 +63,7 @@ impl Setup {
         self.groups > 1 || !self.splits.is_empty()
     }
 
-    fn founders(&self) -> u64 {
+    fn bootstrap_nodes(&self) -> u64 {
         self.nodes - 3 * self.splits.len() as u64
     }
 }
@@ -73,7 +73,7 @@ pub fn address(machine: u64) -> String {
 }
 
 /// The machine at an address.
-pub fn number_at(address: &str) -> u64 {
+pub fn machine_number(address: &str) -> u64 {
     let number = address.split(['.', ':']).nth(3);
     number.and_then(|one| one.parse().ok()).expect(address)
 }
@@ -92,7 +92,7 @@ pub struct Machine {
     meta: Rc<MetaDisk>,
     process: Cell<Option<Process>>,
     running: RefCell<Option<Rc<Running>>>,
-    desks: RefCell<Vec<Rc<RefCell<Desk>>>>,
+    connections: RefCell<Vec<Rc<RefCell<SimConnections>>>>,
     /// Counts the starts.
     pub starts: Cell<u64>,
     /// It joins a cluster that is there, instead of beginning one.
@@ -108,7 +108,7 @@ pub struct Machine {
     /// The aborted splits that had named it when it was last wiped for that.
     pub aborts_seen: Cell<usize>,
     pub is_witness: bool,
-    pub is_away: Cell<bool>,
+    pub is_powered_off: Cell<bool>,
     /// How often its process was suspended.
     pub pauses: Cell<u64>,
     /// The newest checkpoint that was lost with a disk.
@@ -136,15 +136,15 @@ impl Cluster {
             meta.is_unsynced.set(setup.votes_unsynced);
             Rc::new(Machine {
                 number,
-                cohort: number.saturating_sub(setup.founders()).div_ceil(3) as usize,
-                is_spare: Cell::new(number > setup.founders()),
+                cohort: number.saturating_sub(setup.bootstrap_nodes()).div_ceil(3) as usize,
+                is_spare: Cell::new(number > setup.bootstrap_nodes()),
                 group: Cell::new(0),
                 disk,
                 checkpoint_db: RefCell::default(),
                 meta,
                 process: Cell::new(None),
                 running: RefCell::new(None),
-                desks: RefCell::default(),
+                connections: RefCell::default(),
                 starts: Cell::new(0),
                 joins: Cell::new(false),
                 options: RefCell::new(None),
@@ -152,8 +152,8 @@ impl Cluster {
                 is_fenced: Cell::new(false),
                 is_scratch: Cell::new(false),
                 aborts_seen: Cell::new(0),
-                is_witness: setup.has_witness && number == setup.founders(),
-                is_away: Cell::new(false),
+                is_witness: setup.has_witness && number == setup.bootstrap_nodes(),
+                is_powered_off: Cell::new(false),
                 pauses: Cell::new(0),
                 wiped_checkpoint: Cell::new(None),
             })
@@ -178,8 +178,8 @@ impl Cluster {
     }
 
     pub fn any(&self) -> &Rc<Machine> {
-        let place = sim::below(self.machines.len() as u64) as usize;
-        &self.machines[place]
+        let index = sim::below(self.machines.len() as u64) as usize;
+        &self.machines[index]
     }
 
     pub fn cohort(&self, cohort: usize) -> Vec<Rc<Machine>> {
@@ -188,19 +188,19 @@ impl Cluster {
     }
 
     /// The machines that are or will be the voters of `machine`'s group.
-    pub fn fellows(&self, machine: &Machine) -> Vec<Rc<Machine>> {
-        let mut fellows = self.cohort(machine.cohort);
+    pub fn group_voters(&self, machine: &Machine) -> Vec<Rc<Machine>> {
+        let mut voters = self.cohort(machine.cohort);
         if self.setup.groups > 1 {
             let group = |one: &Machine| self.entries.splits.destination(one.number);
-            fellows.retain(|one| group(one) == group(machine));
+            voters.retain(|one| group(one) == group(machine));
         }
-        fellows
+        voters
     }
 
-    /// The [fellows](Cluster::fellows) of some machine.
+    /// The [fellows](Cluster::group_voters) of some machine.
     pub fn any_group(&self) -> Vec<Rc<Machine>> {
         match self.setup.is_partitioned() {
-            true => self.fellows(self.any()),
+            true => self.group_voters(self.any()),
             false => self.machines.clone(),
         }
     }
@@ -210,22 +210,22 @@ impl Cluster {
         machine.cohort > 0 && !self.entries.splits.has_forked(machine.number)
     }
 
-    pub fn alarm(&self, why: String) {
-        self.alarm.borrow_mut().get_or_insert(why);
+    pub fn alarm(&self, reason: String) {
+        self.alarm.borrow_mut().get_or_insert(reason);
     }
 
-    /// Whether `why` a node has stopped is that it was fenced, and there was reason to.
-    fn is_rightly_fenced(&self, machine: &Machine, why: &str) -> bool {
+    /// Whether `reason` a node has stopped is that it was fenced, and there was reason to.
+    fn is_expected_fencing(&self, machine: &Machine, reason: &str) -> bool {
         let is_aborted = self.entries.splits.aborts(machine.number) > machine.aborts_seen.get();
         // A learner of an aborted split may hear of the next attempt before it hears of the abort.
-        let is_right = why.contains("was aborted") && is_aborted
-            || why.contains("without this node") && (is_aborted || machine.is_superseded.get());
-        machine.is_fenced.set(is_right);
-        is_right
+        let is_expected = reason.contains("was aborted") && is_aborted
+            || reason.contains("without this node") && (is_aborted || machine.is_superseded.get());
+        machine.is_fenced.set(is_expected);
+        is_expected
     }
 
     fn config(&self, machine: &Machine) -> Config {
-        let all: Vec<String> = (1..=self.setup.founders()).map(address).collect();
+        let all: Vec<String> = (1..=self.setup.bootstrap_nodes()).map(address).collect();
         let mut line = format!(
             "--dir /nowhere --port 7000 --bind 10.0.0.{} --cluster-secret known --durability {}",
             machine.number, self.setup.durability
@@ -233,7 +233,7 @@ impl Cluster {
         if self.setup.reads_by_lease {
             line += " --read-lease yes";
         }
-        if self.setup.is_full {
+        if self.setup.is_memory_full {
             line += " --maxmemory 1gb --maxmemory-policy volatile-random";
         }
         if self.setup.is_eventual {
@@ -243,7 +243,7 @@ impl Cluster {
             line += " --witness yes";
         }
         if self.setup.has_zones {
-            let is_large = machine.number <= self.setup.founders() / 2 + 1;
+            let is_large = machine.number <= self.setup.bootstrap_nodes() / 2 + 1;
             line += if is_large {
                 " --zone large"
             } else {
@@ -281,17 +281,18 @@ impl Cluster {
         let start = machine.starts.get();
         let config = self.config(machine);
         let layout = Layout::new(self.setup.cores, self.setup.dedicated);
-        let desks: Vec<_> = (0..layout.cores).map(|_| Desk::new()).collect();
-        *machine.desks.borrow_mut() = desks.clone();
+        let core_connections: Vec<_> = (0..layout.cores).map(|_| SimConnections::new()).collect();
+        *machine.connections.borrow_mut() = core_connections.clone();
         let process = sim::start_process(machine.number, async move {
             let machine = started;
             let disks = machine.disks();
-            match Running::start(config, layout, disks, |core| desks[core].clone()).await {
+            match Running::start(config, layout, disks, |core| core_connections[core].clone()).await
+            {
                 Ok(running) if machine.starts.get() == start => {
                     *machine.running.borrow_mut() = Some(Rc::new(running));
                 }
                 Ok(_) => {}
-                Err(error) if cluster.is_rightly_fenced(&machine, &error.to_string()) => {}
+                Err(error) if cluster.is_expected_fencing(&machine, &error.to_string()) => {}
                 Err(error) => {
                     cluster.alarm(format!("node {} did not start: {error}", machine.number))
                 }
@@ -309,7 +310,7 @@ impl Cluster {
         self.entries.is_recovering.set(true);
         // Whoever was connected before is so no more.
         machine.starts.set(machine.starts.get() + 1);
-        let (told, outcome) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
         let (config, survivor) = (self.config(machine), machine.clone());
         let process = sim::start_process(machine.number, async move {
             let recovered = simulated::recover(
@@ -321,7 +322,7 @@ impl Cluster {
                 },
             )
             .await;
-            drop(told.send(recovered.map_err(|error| error.to_string())));
+            drop(sender.send(recovered.map_err(|error| error.to_string())));
         });
         machine.process.set(Some(process));
         let ended = |_| Err("it was ended".to_string());
@@ -335,17 +336,17 @@ impl Cluster {
     /// Kills the node of a machine, as kill -9 does.
     pub fn kill(&self, machine: &Machine) {
         if self.take_process(machine, false) {
-            machine.disk.process_ended();
+            machine.disk.on_process_kill();
         }
     }
 
     /// Takes the power from a machine.
     pub fn crash(&self, machine: &Machine) {
         if self.take_process(machine, true) {
-            machine.is_away.set(true);
+            machine.is_powered_off.set(true);
         }
-        machine.disk.machine_ended();
-        machine.meta.machine_ended();
+        machine.disk.on_power_loss();
+        machine.meta.crash();
         if self.setup.is_durable() && machine.disk.may_have_lost() {
             let number = machine.number;
             self.alarm(format!(
@@ -356,20 +357,20 @@ impl Cluster {
 
     /// Gives a machine without power its power back; its node is to be started.
     pub fn power_up(&self, machine: &Machine) {
-        if machine.is_away.replace(false) {
-            sim::net::machine_is_back(machine.number);
+        if machine.is_powered_off.replace(false) {
+            sim::net::machine_restarted(machine.number);
         }
     }
 
     fn take_process(&self, machine: &Machine, silently: bool) -> bool {
-        self.look(machine);
+        self.check_invariants(machine);
         let Some(process) = machine.process.take() else {
             return false;
         };
         let running = machine.running.take();
-        let desks = machine.desks.take();
+        let core_connections = machine.connections.take();
         sim::kill(process, silently);
-        drop((running, desks));
+        drop((running, core_connections));
         true
     }
 
@@ -388,13 +389,13 @@ impl Cluster {
     }
 
     /// Looks for what may never be.
-    pub fn look(&self, machine: &Machine) {
+    pub fn check_invariants(&self, machine: &Machine) {
         let Some(running) = machine.running() else {
             return;
         };
         if running
             .fault()
-            .is_some_and(|why| self.is_rightly_fenced(machine, &why))
+            .is_some_and(|reason| self.is_expected_fencing(machine, &reason))
         {
             // The process exits.
             drop(machine.running.take());
@@ -405,8 +406,8 @@ impl Cluster {
         let failure = failure.filter(|_| !machine.disk.has_failed());
         let disks = durability::check_disks(self, machine).err();
         let disks = disks.filter(|_| self.setup.checks_disks);
-        if let Some(why) = running.fault().or(failure).or(disks) {
-            self.alarm(format!("node {}: {why}", machine.number));
+        if let Some(reason) = running.fault().or(failure).or(disks) {
+            self.alarm(format!("node {}: {reason}", machine.number));
         }
     }
 }
@@ -479,16 +480,16 @@ impl Machine {
         self.running().map_or(0, |running| running.state().node_id)
     }
 
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         let running = self.running();
         running.is_some_and(|running| running.state().role == Role::Leader)
     }
 
     /// Whether it runs and is a voter that may vote: nothing that it acknowledged is missing.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_healthy_voter(&self) -> bool {
         self.running().is_some_and(|running| {
             let state = running.state();
-            state.votes && state.voters.iter().any(|voter| voter.id == self.node_id())
+            state.is_voting && state.voters.iter().any(|voter| voter.id == self.node_id())
         })
     }
 
@@ -497,18 +498,18 @@ impl Machine {
         self.process
             .get()
             .filter(|_| !self.is_witness && !self.is_fenced.get() && !self.is_scratch.get())?;
-        let desks = self.desks.borrow();
-        if desks.is_empty() {
+        let core_connections = self.connections.borrow();
+        if core_connections.is_empty() {
             return None;
         }
-        let core = sim::below(desks.len() as u64) as usize;
-        let desk = desks.get(core)?.clone();
-        let id = desk.borrow_mut().connect();
+        let core = sim::below(core_connections.len() as u64) as usize;
+        let connections = core_connections.get(core)?.clone();
+        let id = connections.borrow_mut().connect();
         Some(Session {
             machine: self.clone(),
             start: self.starts.get(),
             core,
-            desk: Rc::downgrade(&desk),
+            connections: Rc::downgrade(&connections),
             id,
         })
     }
@@ -519,14 +520,14 @@ pub struct Session {
     pub machine: Rc<Machine>,
     start: u64,
     core: usize,
-    desk: std::rc::Weak<RefCell<Desk>>,
+    connections: std::rc::Weak<RefCell<SimConnections>>,
     id: u64,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some(desk) = self.desk.upgrade() {
-            desk.borrow_mut().close(self.id);
+        if let Some(connections) = self.connections.upgrade() {
+            connections.borrow_mut().close(self.id);
         }
     }
 }
@@ -543,18 +544,22 @@ impl Session {
     ///
     /// # Errors
     /// Why none came.
-    pub async fn ask_all(&self, requests: &[String], patience: Duration) -> Result<Reply, String> {
+    pub async fn request_all(
+        &self,
+        requests: &[String],
+        timeout: Duration,
+    ) -> Result<Reply, String> {
         let last = self.send(requests).pop().expect("a request");
-        self.receive(last, patience).await
+        self.receive(last, timeout).await
     }
 
     /// Sends `requests` at once.
     pub fn send(&self, requests: &[String]) -> Vec<oneshot::Receiver<Reply>> {
-        let Some(desk) = self.desk.upgrade() else {
+        let Some(connections) = self.connections.upgrade() else {
             return requests.iter().map(|_| oneshot::channel().1).collect();
         };
-        let ask = |request: &String| desk.borrow_mut().ask(self.id, request);
-        let replies = requests.iter().map(ask).collect();
+        let send = |request: &String| connections.borrow_mut().send(self.id, request);
+        let replies = requests.iter().map(send).collect();
         if self.machine.starts.get() == self.start
             && let Some(running) = self.machine.running()
         {
@@ -565,9 +570,9 @@ impl Session {
 
     /// The next reply that answers no request, as a subscriber gets them. Any before this call is dropped.
     pub fn listen(&self) -> oneshot::Receiver<Reply> {
-        let desk = self.desk.upgrade();
-        desk.map_or(oneshot::channel().1, |desk| {
-            desk.borrow_mut().listen(self.id)
+        let connections = self.connections.upgrade();
+        connections.map_or(oneshot::channel().1, |connections| {
+            connections.borrow_mut().listen(self.id)
         })
     }
 
@@ -578,19 +583,19 @@ impl Session {
     pub async fn receive(
         &self,
         reply: oneshot::Receiver<Reply>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Reply, String> {
         let closed = || "the connection was closed".to_string();
         // The timeout restarts if the process was suspended meanwhile.
         let timer = std::pin::pin!(async {
             let mut pauses = None;
             while pauses.replace(self.machine.pauses.get()) != pauses {
-                rt::sleep(patience).await;
+                rt::sleep(timeout).await;
             }
         });
         match select(reply, timer).await {
             Either::Left((reply, _)) => reply.map_err(|_dropped| closed()),
-            Either::Right(_) => Err(format!("no reply within {patience:?}")),
+            Either::Right(_) => Err(format!("no reply within {timeout:?}")),
         }
     }
 }

@@ -14,13 +14,13 @@ use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 use quorate::slot::SlotRange;
 
-use crate::bystanders::Bystanders;
 use crate::cluster::{Cluster, Machine, Setup, address};
 use crate::durability;
-use crate::nemesis::{come_back, cut_off, heal_cuts, pause};
+use crate::global_clients::GlobalClients;
+use crate::nemesis::{heal_cuts, isolate, pause, restart_later};
 use crate::record::History;
 use crate::run::{Outcome, Plan};
-use crate::seeds::{number, run_all};
+use crate::seeds::{env_number, run_all};
 use crate::splitting::Splitter;
 use crate::workload::Worker;
 
@@ -28,7 +28,7 @@ use crate::workload::Worker;
 const SEEDS: u64 = 8;
 
 /// How long anything may take that needs no operator, in virtual time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy)]
 pub struct Disaster {
@@ -39,11 +39,11 @@ pub struct Disaster {
     /// The other voters come back with their data after the recovery.
     has_zombies: bool,
     /// The last cohort is down during the recovery.
-    has_absentees: bool,
+    has_offline_cohort: bool,
 }
 
 pub fn plan(seed: u64) -> Plan {
-    let mut plan = Plan::of_three(seed, &[]);
+    let mut plan = Plan::three_nodes(seed, &[]);
     let bit = |at: u64| (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (40 + at)) & 1 == 1;
     let cohort = (seed / 4 % 2) as usize;
     plan.setup.nodes = 9;
@@ -54,21 +54,24 @@ pub fn plan(seed: u64) -> Plan {
         survivor_has_seen: [Some(0), Some(1), Some(2), None][seed as usize % 4]
             .map(|seen| seen.max(cohort)),
         has_zombies: bit(3),
-        has_absentees: bit(4),
+        has_offline_cohort: bit(4),
     });
     plan
 }
 
 /// Waits until `check` succeeds.
 async fn until(cluster: &Cluster, check: impl Fn() -> Result<(), String>) -> Result<(), String> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        cluster.machines.iter().for_each(|one| cluster.look(one));
-        if let Some(why) = cluster.alarm.take() {
-            return Err(why);
+        cluster
+            .machines
+            .iter()
+            .for_each(|one| cluster.check_invariants(one));
+        if let Some(reason) = cluster.alarm.take() {
+            return Err(reason);
         }
         match check() {
-            Err(why) if begun.elapsed() > PATIENCE => return Err(why),
+            Err(reason) if started.elapsed() > TIMEOUT => return Err(reason),
             Err(_) => pause(20, 80).await,
             Ok(()) => return Ok(()),
         }
@@ -76,7 +79,7 @@ async fn until(cluster: &Cluster, check: impl Fn() -> Result<(), String>) -> Res
 }
 
 /// Lets the clients work for about so long.
-async fn watch(cluster: &Cluster, seconds: u64) -> Result<(), String> {
+async fn run_for(cluster: &Cluster, seconds: u64) -> Result<(), String> {
     let end = Instant::now() + Duration::from_secs(seconds);
     until(cluster, || {
         (Instant::now() > end).then_some(()).ok_or(String::new())
@@ -85,7 +88,7 @@ async fn watch(cluster: &Cluster, seconds: u64) -> Result<(), String> {
 }
 
 /// The slots of a cohort, if its running nodes agree, hold no other keys, and see three voters with a quorum.
-fn settled(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String> {
+fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String> {
     let mut all = Vec::new();
     for running in cluster
         .cohort(cohort)
@@ -108,7 +111,7 @@ fn settled(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String> {
 async fn write_markers(worker: Worker) {
     while !worker.stop.get() {
         if let Some(session) = worker.cluster.machine(worker.home).connect() {
-            drop(worker.marker(&session).await);
+            drop(worker.write_marker(&session).await);
         }
         pause(0, 120).await;
     }
@@ -128,9 +131,9 @@ impl Disaster {
             history: shared.1.clone(),
             home,
             stop: shared.2.clone(),
-            name: home,
+            id: home,
         };
-        let bystanders = Bystanders::new(worker(1));
+        let global_clients = GlobalClients::new(worker(1));
         let writers = join_all(
             cluster
                 .machines
@@ -139,63 +142,64 @@ impl Disaster {
         );
         let splitter = Rc::new(Splitter {
             cluster: cluster.clone(),
-            ambushes: Vec::new(),
+            faults: Vec::new(),
             stop: stop.clone(),
             clients: Rc::default(),
             worker: Box::new(worker),
-            bystanders: bystanders.clone(),
+            global_clients: global_clients.clone(),
         });
-        let story = async {
-            let told = self.tell(&splitter).await;
+        let scenario = async {
+            let result = self.run_scenario(&splitter).await;
             stop.set(true);
-            told
+            result
         };
-        join(story, join(writers, bystanders.clone().act()))
+        join(scenario, join(writers, global_clients.clone().run()))
             .await
             .0?;
-        bystanders.check().await?;
+        global_clients.check().await?;
         cluster.alarm.take().map_or(Ok(()), Err)?;
         Ok(Outcome {
             steps: sim::steps(),
             virtual_ms: History::now() / 1_000_000,
-            asked: history.counts.get(),
+            requests: history.counts.get(),
             digest: String::new(),
             elections: 0,
-            stories: 1,
+            scenarios: 1,
             splits: 2,
             aborts: 0,
         })
     }
 
-    async fn tell(self, splitter: &Rc<Splitter>) -> Result<(), String> {
+    async fn run_scenario(self, splitter: &Rc<Splitter>) -> Result<(), String> {
         let cluster = &splitter.cluster;
         let all = || {
             (0..3)
-                .map(|cohort| settled(cluster, cohort))
+                .map(|cohort| converged_slots(cluster, cohort))
                 .collect::<Result<Vec<_>, _>>()
         };
-        let struck = cluster.cohort(self.cohort);
+        let victims = cluster.cohort(self.cohort);
         for seen in 0..3 {
             until(cluster, || {
-                (0..=seen).try_for_each(|cohort| settled(cluster, cohort).map(drop))
+                (0..=seen).try_for_each(|cohort| converged_slots(cluster, cohort).map(drop))
             })
             .await?;
-            watch(cluster, 1).await?;
+            run_for(cluster, 1).await?;
             if self.survivor_has_seen == Some(seen) {
-                cluster.kill(&struck[0]);
+                cluster.kill(&victims[0]);
             }
             if seen < 2 {
-                let split = rt::net::within(PATIENCE, splitter.clone().operate(seen + 1)).await;
+                let split =
+                    rt::net::with_timeout(TIMEOUT, splitter.clone().operate(seen + 1)).await;
                 split.ok_or("a split does not end")?;
             }
         }
         // All groups learn of each other, and have acknowledged something.
-        watch(cluster, 3).await?;
+        run_for(cluster, 3).await?;
         let before = all()?;
-        self.strike(splitter, &struck, &before).await?;
+        self.fail_and_recover(splitter, &victims, &before).await?;
         until(cluster, || all().map(drop)).await?;
-        splitter.bystanders.may_forget.set(false);
-        watch(cluster, 3).await?;
+        splitter.global_clients.may_lose_users.set(false);
+        run_for(cluster, 3).await?;
         match all()? {
             after if after == before => Ok(()),
             after => Err(format!(
@@ -205,45 +209,45 @@ impl Disaster {
     }
 
     /// The disaster, and what the operator does about it.
-    async fn strike(
+    async fn fail_and_recover(
         self,
         splitter: &Splitter,
-        struck: &[Rc<Machine>],
+        victims: &[Rc<Machine>],
         slots: &[SlotRange],
     ) -> Result<(), String> {
-        let (cluster, first) = (&splitter.cluster, &struck[0]);
+        let (cluster, first) = (&splitter.cluster, &victims[0]);
         let mut recovery = Recovery::default();
-        let absentees = if self.has_absentees {
+        let offline = if self.has_offline_cohort {
             cluster.cohort(2)
         } else {
             Vec::new()
         };
-        absentees.iter().for_each(|one| cluster.kill(one));
+        offline.iter().for_each(|one| cluster.kill(one));
         recovery
             .down
-            .extend(absentees.first().map(|_| slots[2].start));
-        struck.iter().for_each(|one| cluster.kill(one));
-        if self.has_absentees && self.cohort == 0 {
+            .extend(offline.first().map(|_| slots[2].start));
+        victims.iter().for_each(|one| cluster.kill(one));
+        if self.has_offline_cohort && self.cohort == 0 {
             // A change may have reached only them.
-            splitter.bystanders.forget_users();
+            splitter.global_clients.allow_user_loss();
         }
         if self.survivor_has_seen.is_none() {
             recovery.as_group = Some(slots[self.cohort].start);
-            self.lose_all_disks(cluster, struck).await?;
+            self.lose_all_disks(cluster, victims).await?;
         }
         cluster.recover(first, recovery).await?;
         first.is_scratch.set(false);
         cluster.start(first);
-        absentees
+        offline
             .iter()
-            .for_each(|one| come_back(cluster, one, 3000));
-        watch(cluster, 2).await?;
+            .for_each(|one| restart_later(cluster, one, 3000));
+        run_for(cluster, 2).await?;
         if self.has_zombies && self.survivor_has_seen.is_some() {
-            for zombie in &struck[1..] {
+            for zombie in &victims[1..] {
                 zombie.is_superseded.set(true);
-                come_back(cluster, zombie, 100);
+                restart_later(cluster, zombie, 100);
             }
-            let are_fenced = || struck[1..].iter().all(|one| one.is_fenced.get());
+            let are_fenced = || victims[1..].iter().all(|one| one.is_fenced.get());
             until(cluster, || {
                 are_fenced()
                     .then_some(())
@@ -251,69 +255,69 @@ impl Disaster {
             })
             .await?;
         }
-        for machine in &struck[1..] {
+        for machine in &victims[1..] {
             cluster.wipe(machine);
             machine
                 .options
                 .replace(Some(format!(" --join {}", address(first.number))));
-            come_back(cluster, machine, 500);
+            restart_later(cluster, machine, 500);
         }
-        watch(cluster, 1).await
+        run_for(cluster, 1).await
     }
 
     /// Starts the empty nodes as usual first. Then leaves on the first one what `quorate restore` makes of a backup.
     async fn lose_all_disks(
         self,
         cluster: &Rc<Cluster>,
-        struck: &[Rc<Machine>],
+        victims: &[Rc<Machine>],
     ) -> Result<(), String> {
-        struck.iter().for_each(|one| cluster.wipe(one));
-        watch(cluster, 2).await?;
-        for machine in struck {
+        victims.iter().for_each(|one| cluster.wipe(one));
+        run_for(cluster, 2).await?;
+        for machine in victims {
             machine.joins.set(false);
-            come_back(cluster, machine, 100);
+            restart_later(cluster, machine, 100);
         }
-        watch(cluster, 3).await?;
-        if let Some(one) = struck.iter().find(|one| {
+        run_for(cluster, 3).await?;
+        if let Some(one) = victims.iter().find(|one| {
             one.running()
                 .is_some_and(|it| !it.state().members.is_empty())
         }) {
             return Err(format!("the empty node {} has become a member", one.number));
         }
-        struck.iter().for_each(|one| cluster.wipe(one));
-        let first = &struck[0];
+        victims.iter().for_each(|one| cluster.wipe(one));
+        let first = &victims[0];
         first.is_scratch.set(true);
         first.options.replace(Some(String::new()));
-        cut_off(cluster, first.number);
-        come_back(cluster, first, 100);
-        watch(cluster, 1).await?;
+        isolate(cluster, first.number);
+        restart_later(cluster, first, 100);
+        run_for(cluster, 1).await?;
         cluster.kill(first);
         heal_cuts(cluster);
-        let living = &cluster.cohort(1 - self.cohort)[0];
+        let live_node = &cluster.cohort(1 - self.cohort)[0];
         first
             .options
-            .replace(Some(format!(" --join {}", address(living.number))));
+            .replace(Some(format!(" --join {}", address(live_node.number))));
         Ok(())
     }
 }
 
 #[test]
-fn disaster_seeds_hold() {
-    let seeds = number("QUORATE_SIM_SEEDS", SEEDS);
-    let (_, asked) = run_all(0..seeds, u64::MAX, plan, Ok);
+fn disaster_seeds_pass() {
+    let seeds = env_number("QUORATE_SIM_SEEDS", SEEDS);
+    let (_, requests) = run_all(0..seeds, u64::MAX, plan, Ok);
     assert!(
-        asked.acknowledged > 500 * seeds,
-        "too little load: {asked:?}"
+        requests.acknowledged > 500 * seeds,
+        "too little load: {requests:?}"
     );
 }
 
 #[test]
 #[ignore = "runs for a quarter of QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
 fn disasters_at_length() {
-    let first = number("QUORATE_SIM_SEED", 1_000_000);
+    let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     run_all(
         first..u64::MAX,
-        number("QUORATE_SIM_STEPS", 20_000_000) / 4,
+        env_number("QUORATE_SIM_STEPS", 20_000_000) / 4,
         plan,
         Ok,
     );
@@ -323,9 +327,9 @@ fn disasters_at_length() {
 fn finds_a_recovery_that_does_not_ask_the_other_groups() {
     let mut plan = plan(0);
     plan.bug = Some(Bug::RecoverWithoutSurvey);
-    let why = plan.run().unwrap_err();
+    let reason = plan.run().unwrap_err();
     assert!(
-        why.contains("two owners") || why.contains("second history"),
-        "{why}"
+        reason.contains("two owners") || reason.contains("second history"),
+        "{reason}"
     );
 }

@@ -55,8 +55,8 @@ impl Content {
             Change::Purge(through) => {
                 if self.purged.is_none_or(|old| old.index < through.index) {
                     self.purged = Some(*through);
-                    let is_left = |record: &Record| record.position.index > through.index;
-                    self.records.retain(is_left);
+                    let is_retained = |record: &Record| record.position.index > through.index;
+                    self.records.retain(is_retained);
                 }
             }
         }
@@ -73,10 +73,10 @@ struct Unsynced {
 /// A machine's disk. It outlives processes.
 #[derive(Default)]
 pub struct Disk {
-    platter: RefCell<Content>,
+    durable: RefCell<Content>,
     unsynced: RefCell<VecDeque<Unsynced>>,
     /// The shutdown marker: records below `high` were acknowledged lately.
-    owes: Cell<bool>,
+    has_unsynced_acks: Cell<bool>,
     /// Acknowledged records may be lost, and no process has said that it kept that.
     lost: Cell<bool>,
     /// How long a sync takes at most, in us.
@@ -117,7 +117,7 @@ impl Disk {
         self.truncated.borrow().contains(&at)
     }
 
-    fn note(&self, change: &Change, synced: bool) {
+    fn track(&self, change: &Change, synced: bool) {
         let mut stored = self.stored.borrow_mut();
         match change {
             Change::Append(records) => {
@@ -127,7 +127,7 @@ impl Disk {
             }
             Change::Truncate(last) => {
                 let keep = last.map_or(0, |last| last.index + 1);
-                for record in &self.platter.borrow().records {
+                for record in &self.durable.borrow().records {
                     if record.position.index >= keep {
                         stored.remove(&record.position);
                         self.truncated.borrow_mut().insert(record.position);
@@ -139,20 +139,20 @@ impl Disk {
     }
 
     fn persist(&self, change: &Change) {
-        self.note(change, true);
-        self.platter.borrow_mut().apply(change);
+        self.track(change, true);
+        self.durable.borrow_mut().apply(change);
     }
 
     /// A process was killed: what it had not handed to the operating system may be lost, from any
     /// point on.
-    pub fn process_ended(&self) {
+    pub fn on_process_kill(&self) {
         let unsynced = self.unsynced.take();
-        let sure = unsynced.iter().rposition(|one| one.written);
-        let sure = sure.map_or(0, |last| last + 1);
-        let kept = sure + sim::below((unsynced.len() - sure) as u64 + 1) as usize;
-        let mut cut = Vec::from(unsynced);
-        let torn = cut.split_off(kept);
-        let mut kept: VecDeque<Unsynced> = cut.into();
+        let written_count = unsynced.iter().rposition(|one| one.written);
+        let written_count = written_count.map_or(0, |last| last + 1);
+        let kept = written_count + sim::below((unsynced.len() - written_count) as u64 + 1) as usize;
+        let mut changes = Vec::from(unsynced);
+        let torn = changes.split_off(kept);
+        let mut kept: VecDeque<Unsynced> = changes.into();
         if let Some(Unsynced {
             change: Change::Append(records),
             ..
@@ -171,21 +171,22 @@ impl Disk {
 
     /// Where the log ends that no crash takes.
     pub fn synced_end(&self) -> Option<Position> {
-        self.platter.borrow().last()
+        self.durable.borrow().last()
     }
 
     /// The machine went down: anything that was not synced may be lost, from any point on.
-    pub fn machine_ended(&self) {
+    pub fn on_power_loss(&self) {
         let unsynced = self.unsynced.take();
         let kept = sim::below(unsynced.len() as u64 + 1) as usize;
-        for (place, one) in unsynced.into_iter().enumerate() {
-            if place < kept {
+        for (index, one) in unsynced.into_iter().enumerate() {
+            if index < kept {
                 self.persist(&one.change);
-            } else if let (true, Change::Append(records)) = (place == kept, one.change) {
+            } else if let (true, Change::Append(records)) = (index == kept, one.change) {
                 self.persist(&torn_append(records).change);
             }
         }
-        self.lost.set(self.lost.get() | self.owes.replace(false));
+        self.lost
+            .set(self.lost.get() | self.has_unsynced_acks.replace(false));
     }
 
     /// What a log that is opened now says of acknowledged records.
@@ -200,14 +201,14 @@ impl Disk {
 
     /// Nothing is left.
     pub fn wipe(&self) {
-        self.platter.take();
+        self.durable.take();
         self.unsynced.take();
-        self.owes.set(false);
+        self.has_unsynced_acks.set(false);
         self.lost.set(false);
     }
 
     fn all(&self) -> Content {
-        let mut content = self.platter.borrow().clone();
+        let mut content = self.durable.borrow().clone();
         for one in &*self.unsynced.borrow() {
             content.apply(&one.change);
         }
@@ -230,22 +231,22 @@ pub struct DiskLog(Rc<Inner>);
 struct Inner {
     disk: Rc<Disk>,
     /// What readers see: ahead of the disk.
-    seen: RefCell<Content>,
+    visible: RefCell<Content>,
     /// Whom to tell when so many changes more are on the platter.
-    waiting: RefCell<VecDeque<Waiting>>,
+    waiting: RefCell<VecDeque<SyncWaiter>>,
     changes: Cell<u64>,
     synced_changes: Cell<u64>,
     synced_index: Cell<u64>,
-    wanted: Cell<u64>,
+    sync_target: Cell<u64>,
     /// Entries before this index were not appended by this process.
     cache_start: Cell<u64>,
-    lacks_room: Cell<bool>,
+    is_full: Cell<bool>,
     writer: RefCell<Option<Waker>>,
     poison: RefCell<Option<String>>,
     write_ended: Rc<Cell<bool>>,
 }
 
-struct Waiting {
+struct SyncWaiter {
     changes: u64,
     done: Done,
 }
@@ -258,18 +259,18 @@ impl DiskLog {
         for one in disk.unsynced.take() {
             disk.persist(&one.change);
         }
-        disk.owes.set(false);
+        disk.has_unsynced_acks.set(false);
         disk.failed.set(false);
         let inner = Rc::new(Inner {
             disk: disk.clone(),
             synced_index: Cell::new(content.last().map_or(0, |last| last.index)),
-            seen: RefCell::new(content),
+            visible: RefCell::new(content),
             waiting: RefCell::default(),
             changes: Cell::new(0),
             synced_changes: Cell::new(0),
-            wanted: Cell::new(0),
+            sync_target: Cell::new(0),
             cache_start: Cell::new(u64::MAX),
-            lacks_room: Cell::new(false),
+            is_full: Cell::new(false),
             writer: RefCell::new(None),
             poison: RefCell::new(None),
             write_ended,
@@ -282,25 +283,27 @@ impl DiskLog {
 impl Inner {
     fn poisoned(&self) -> Option<io::Error> {
         let poison = self.poison.borrow();
-        poison.as_ref().map(|why| io::Error::other(why.clone()))
+        poison
+            .as_ref()
+            .map(|reason| io::Error::other(reason.clone()))
     }
 
     fn push(&self, change: Change, written: bool) {
-        self.seen.borrow_mut().apply(&change);
+        self.visible.borrow_mut().apply(&change);
         if written {
-            self.disk.note(&change, false);
+            self.disk.track(&change, false);
         }
         let mut unsynced = self.disk.unsynced.borrow_mut();
         unsynced.push_back(Unsynced { change, written });
         self.changes.set(self.changes.get() + 1);
     }
 
-    fn want(&self, done: Done) {
+    fn request_sync(&self, done: Done) {
         let changes = self.changes.get();
         self.waiting
             .borrow_mut()
-            .push_back(Waiting { changes, done });
-        self.wanted.set(changes);
+            .push_back(SyncWaiter { changes, done });
+        self.sync_target.set(changes);
         if let Some(writer) = self.writer.take() {
             writer.wake();
         }
@@ -310,23 +313,23 @@ impl Inner {
     async fn write(self: Rc<Self>) {
         loop {
             poll_fn(|context| {
-                if self.wanted.get() > self.synced_changes.get() {
+                if self.sync_target.get() > self.synced_changes.get() {
                     return Poll::Ready(());
                 }
                 *self.writer.borrow_mut() = Some(context.waker().clone());
                 Poll::Pending
             })
             .await;
-            let taken = self.changes.get();
+            let change_count = self.changes.get();
             let us = 30 + sim::below(self.disk.sync_us_max.get());
             rt::sleep(Duration::from_micros(us)).await;
             while self.disk.is_stalled.get() {
                 rt::sleep(Duration::from_millis(1)).await;
             }
             if Device::Log.writable().await.is_err() {
-                self.lacks_room.set(true);
+                self.is_full.set(true);
                 Device::Log.healthy().await;
-                self.lacks_room.set(false);
+                self.is_full.set(false);
             }
             if self.disk.is_broken.get() {
                 self.disk.failed.set(true);
@@ -336,24 +339,24 @@ impl Inner {
                 }
                 return;
             }
-            self.synced(taken);
+            self.synced(change_count);
         }
     }
 
-    fn synced(&self, taken: u64) {
-        for _ in self.synced_changes.get()..taken {
+    fn synced(&self, change_count: u64) {
+        for _ in self.synced_changes.get()..change_count {
             let one = self.disk.unsynced.borrow_mut().pop_front();
             let one = one.expect("every change is there until it is synced");
             self.disk.persist(&one.change);
         }
-        self.synced_changes.set(taken);
-        let last = self.disk.platter.borrow().last();
+        self.synced_changes.set(change_count);
+        let last = self.disk.durable.borrow().last();
         self.synced_index.set(last.map_or(0, |last| last.index));
         self.write_ended.set(true);
         loop {
             let mut waiting = self.waiting.borrow_mut();
             match waiting.front() {
-                Some(front) if front.changes <= taken => {
+                Some(front) if front.changes <= change_count => {
                     let front = waiting.pop_front().expect("it is there");
                     drop(waiting);
                     (front.done)(Ok(()));
@@ -374,7 +377,7 @@ impl Inner {
             return Box::pin(async { Ok(()) });
         }
         let (sender, receiver) = oneshot::channel();
-        self.want(Box::new(move |result| drop(sender.send(result))));
+        self.request_sync(Box::new(move |result| drop(sender.send(result))));
         Box::pin(async move { receiver.await.map_err(io::Error::other)? })
     }
 }
@@ -385,7 +388,7 @@ impl Log for DiskLog {
         0
     }
 
-    fn keep_recent(&self, _bytes_max: usize) {}
+    fn set_cache_limit(&self, _bytes_max: usize) {}
 
     fn append(&self, records: Vec<Record>, done: Done) {
         let log = &self.0;
@@ -396,14 +399,14 @@ impl Log for DiskLog {
         log.disk.entries.appended(self.last(), &records);
         log.cache_start
             .update(|start| start.min(records[0].position.index));
-        let at_once =
+        let acks_immediately =
             !sync && log.waiting.borrow().is_empty() && Device::Log.health() != Health::Full;
-        log.push(Change::Append(records), at_once);
-        if at_once {
-            log.disk.owes.set(true);
+        log.push(Change::Append(records), acks_immediately);
+        if acks_immediately {
+            log.disk.has_unsynced_acks.set(true);
             return done(Ok(()));
         }
-        log.want(done);
+        log.request_sync(done);
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
@@ -419,13 +422,13 @@ impl Log for DiskLog {
         range: Range<u64>,
         bytes_max: usize,
     ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>> {
-        let seen = self.0.seen.borrow();
-        let first = seen.records.front().map_or(0, |one| one.position.index);
-        let begin = range.start.saturating_sub(first) as usize;
+        let visible = self.0.visible.borrow();
+        let first = visible.records.front().map_or(0, |one| one.position.index);
+        let skip = range.start.saturating_sub(first) as usize;
         let evicted = (self.synced() + 1).saturating_sub(self.0.disk.cache_entries as u64);
         let cache_start = self.0.cache_start.get().max(evicted);
         let (mut bytes, mut read) = (0, Vec::new());
-        for record in seen.records.iter().skip(begin) {
+        for record in visible.records.iter().skip(skip) {
             bytes += record.payload.len();
             let past = record.position.index >= range.end;
             if past || (bytes > bytes_max && !read.is_empty()) {
@@ -433,7 +436,7 @@ impl Log for DiskLog {
             }
             // As in both backends, the disk does not store the sync flag.
             let sync = match record.position.index < cache_start {
-                true => !sim::has(sim::Bug::ColdEntriesUnsynced),
+                true => !sim::has_bug(sim::Bug::ColdEntriesUnsynced),
                 false => record.sync,
             };
             read.push(Record {
@@ -450,11 +453,11 @@ impl Log for DiskLog {
     }
 
     fn last(&self) -> Option<Position> {
-        self.0.seen.borrow().last()
+        self.0.visible.borrow().last()
     }
 
     fn purged(&self) -> Option<Position> {
-        self.0.seen.borrow().purged
+        self.0.visible.borrow().purged
     }
 
     fn synced(&self) -> u64 {
@@ -468,23 +471,23 @@ impl Log for DiskLog {
     /// Without the quiet period, which only makes a crash count as a loss for longer.
     fn report_synced(&self) {
         if self.0.disk.unsynced.borrow().is_empty() {
-            self.0.disk.owes.set(false);
+            self.0.disk.has_unsynced_acks.set(false);
         }
     }
 
-    fn lacks_room(&self) -> Option<String> {
-        let lacks_room = self.0.lacks_room.get();
-        lacks_room.then(|| "no space left on device".to_string())
+    fn disk_full_reason(&self) -> Option<String> {
+        let is_full = self.0.is_full.get();
+        is_full.then(|| "no space left on device".to_string())
     }
 
-    fn loss_kept(&self) -> io::Result<()> {
+    fn acknowledge_loss(&self) -> io::Result<()> {
         self.0.disk.lost.set(false);
         Ok(())
     }
 
     fn bytes(&self) -> u64 {
-        let seen = self.0.seen.borrow();
-        let bytes = seen.records.iter().map(|one| one.payload.len() as u64);
+        let visible = self.0.visible.borrow();
+        let bytes = visible.records.iter().map(|one| one.payload.len() as u64);
         bytes.sum()
     }
 }

@@ -20,7 +20,7 @@ use quorate::raft::probe::{self, Lineage, Members, Promise, lineage_of};
 use quorate::rt::sim;
 use quorate::slot::slot_of;
 
-use crate::cluster::{Cluster, Machine, number_at};
+use crate::cluster::{Cluster, Machine, machine_number};
 use crate::nemesis::all_are_voters;
 use crate::ownership::{Owners, Split, Splits};
 use crate::record::History;
@@ -64,14 +64,14 @@ impl Entries {
                 created_at: History::now(),
                 previous,
                 last_synced: record.sync.then_some(record.position).or(inherited),
-                membership: self.note_members(previous, membership, record),
+                membership: self.record_members(previous, membership, record),
             });
             previous = Some(record.position);
         }
     }
 
     /// The membership entry that is in effect from the new `record` on; `old` was until then.
-    fn note_members(
+    fn record_members(
         &self,
         previous: Option<Position>,
         old: Option<Position>,
@@ -122,7 +122,7 @@ impl Entries {
         let is_majority = |voters: &Vec<String>| {
             let have = voters
                 .iter()
-                .filter(|one| holders.contains(&number_at(one)));
+                .filter(|one| holders.contains(&machine_number(one)));
             have.count() > voters.len() / 2
         };
         self.memberships.borrow().iter().any(|(from, members)| {
@@ -139,11 +139,15 @@ impl Entries {
             .range(own..)
             .filter(|(from, _)| lineage_of(from.term) == lineage_of(at.term))
             .flat_map(|(_, members)| &members.voters);
-        sets.all(|voters| voters.iter().any(|one| number_at(one) == machine.number))
+        sets.all(|voters| {
+            voters
+                .iter()
+                .any(|one| machine_number(one) == machine.number)
+        })
     }
 
     /// What a log that is acknowledged up to `last` has to have: positions, and whether synced.
-    fn owed(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
+    fn required(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
         let synced = self.created.borrow()[&last].last_synced;
         std::iter::once((last, false)).chain(synced.map(|at| (at, true)))
     }
@@ -213,20 +217,20 @@ pub fn watch(cluster: &Rc<Cluster>) {
         }
         if entries.has_disasters.get() {
             if let Promise::Committed(last) = promise
-                && let Err(why) = entries.commit(last)
+                && let Err(reason) = entries.commit(last)
             {
                 cluster.alarm(format!(
-                    "ownership: node {node} has a second history: {why}"
+                    "ownership: node {node} has a second history: {reason}"
                 ));
             }
         } else if let Promise::Serves { group, slot, index } = promise {
-            if let Err(why) = entries.splits.check(node, group, slot, index) {
-                cluster.alarm(format!("ownership: node {node} {why}"));
+            if let Err(reason) = entries.splits.check(node, group, slot, index) {
+                cluster.alarm(format!("ownership: node {node} {reason}"));
             }
         } else if cluster.setup.checks_disks
-            && let Err(why) = check(&cluster, machine, promise)
+            && let Err(reason) = check(&cluster, machine, promise)
         {
-            cluster.alarm(format!("durability: node {node} {why}"));
+            cluster.alarm(format!("durability: node {node} {reason}"));
         }
     });
 }
@@ -240,7 +244,7 @@ fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), S
         Promise::Vote(_) | Promise::Serves { .. } => Ok(()),
         Promise::ReadIndex { committed, index } => {
             match entries
-                .owed(committed)
+                .required(committed)
                 .find(|(at, synced)| *synced && at.index > index)
             {
                 Some((at, _)) => Err(format!("got the stale read index {index} after {at:?}")),
@@ -252,7 +256,7 @@ fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), S
             let lacks = |&(at, synced): &(Position, bool)| {
                 !machine.has(at, synced) && !machine.disk.has_truncated(at)
             };
-            match entries.owed(last).find(lacks) {
+            match entries.required(last).find(lacks) {
                 Some((at, _)) => Err(format!("acknowledged {at:?}, which is not on its disk")),
                 None => Ok(()),
             }
@@ -261,9 +265,9 @@ fn check(cluster: &Cluster, machine: &Machine, promise: Promise) -> Result<(), S
             if !entries.commit(last)? {
                 return Ok(());
             }
-            let mut owed = entries.owed(last);
-            let checked = owed.try_for_each(|(at, synced)| check_quorum(cluster, at, synced));
-            checked.map_err(|why| format!("committed {why}"))
+            let mut required = entries.required(last);
+            let checked = required.try_for_each(|(at, synced)| check_quorum(cluster, at, synced));
+            checked.map_err(|reason| format!("committed {reason}"))
         }
     }
 }
@@ -316,9 +320,9 @@ pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent
             _ => Ok(()),
         }
     });
-    if let Err(why) = checked {
+    if let Err(reason) = checked {
         cluster.alarm(format!(
-            "durability: +OK at {level} for {marker} in slot {slot}: {why}"
+            "durability: +OK at {level} for {marker} in slot {slot}: {reason}"
         ));
     }
 }
@@ -326,15 +330,15 @@ pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent
 /// What has to hold on the disks at any time, so that a crash now would leave a cluster that restarts.
 pub fn check_disks(cluster: &Cluster, machine: &Machine) -> Result<(), String> {
     let entries = &cluster.entries;
-    if entries.is_recovering.get() && all_are_voters(cluster) && machine.leads() {
-        let is_everywhere = |one: &Rc<Machine>| one.synced_end() >= machine.end();
-        let is_whole = cluster.machines.iter().all(is_everywhere);
-        entries.is_recovering.set(!is_whole);
+    if entries.is_recovering.get() && all_are_voters(cluster) && machine.is_leader() {
+        let has_caught_up = |one: &Rc<Machine>| one.synced_end() >= machine.end();
+        let is_recovered = cluster.machines.iter().all(has_caught_up);
+        entries.is_recovering.set(!is_recovered);
     }
     if machine.is_witness {
         let had = |one: &Machine, at| one.has(at, true) || one.disk.has_truncated(at);
-        let is_alone = |at: &Position| !cluster.with_data().any(|one| had(one, *at));
-        return match machine.disk.end().filter(is_alone) {
+        let is_witness_only = |at: &Position| !cluster.with_data().any(|one| had(one, *at));
+        return match machine.disk.end().filter(is_witness_only) {
             Some(at) => Err(format!("only the witness has {at:?} on disk")),
             None => Ok(()),
         };

@@ -13,62 +13,62 @@ use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::cluster::{Cluster, Machine};
-use crate::nemesis::{cut_off, heal_all, pause};
+use crate::nemesis::{heal_all, isolate, pause};
 use crate::reply::Reply;
 use crate::run::Plan;
 
 /// How long a reply may take, and how long nodes may take to agree once all is healed.
-const PATIENCE: Duration = Duration::from_secs(12);
-const SETTLE: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How far the nodes' shared time may be from the true one: what was written so much later has to win.
-const CLOCK_MS: u64 = 1000;
+const CLOCK_ERROR_MS: u64 = 1000;
 
 /// Keys of each kind.
 const KEYS: u64 = 6;
 
 /// A `SET` that was answered.
-struct Written {
+struct AckedWrite {
     value: String,
-    begun: Instant,
+    started: Instant,
     ended: Instant,
 }
 
 #[derive(Default)]
-struct Story {
-    values: RefCell<BTreeMap<String, Vec<Written>>>,
+struct Oracle {
+    values: RefCell<BTreeMap<String, Vec<AckedWrite>>>,
     sums: RefCell<BTreeMap<String, i64>>,
-    gone: RefCell<Vec<String>>,
+    deleted: RefCell<Vec<String>>,
     unique: Cell<u64>,
 }
 
-async fn ask(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
+async fn send(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
     let session = machine.connect().ok_or("it does not run")?;
     let requests = ["SELECT 14".to_string(), request.to_string()];
-    session.ask_all(&requests, PATIENCE).await
+    session.request_all(&requests, REPLY_TIMEOUT).await
 }
 
 /// Asks until the node has its data.
-async fn ask_sure(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
-    let begun = Instant::now();
+async fn send_with_retries(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
+    let started = Instant::now();
     loop {
-        match ask(machine, request).await {
-            Ok(Reply::Error(_)) | Err(_) if begun.elapsed() < SETTLE => {
+        match send(machine, request).await {
+            Ok(Reply::Error(_)) | Err(_) if started.elapsed() < CONVERGE_TIMEOUT => {
                 rt::sleep(Duration::from_millis(100)).await;
             }
-            Ok(Reply::Error(why)) | Err(why) => {
-                return Err(format!("node {}: {request}: {why}", machine.number));
+            Ok(Reply::Error(reason)) | Err(reason) => {
+                return Err(format!("node {}: {request}: {reason}", machine.number));
             }
             Ok(reply) => return Ok(reply),
         }
     }
 }
 
-impl Story {
+impl Oracle {
     /// Writes to a node, until `stop`.
     async fn write(self: Rc<Self>, machine: Rc<Machine>, stop: Rc<Cell<bool>>) {
         while !stop.get() {
-            let (key, begun) = (sim::below(KEYS), Instant::now());
+            let (key, started) = (sim::below(KEYS), Instant::now());
             let is_count = sim::below(2) == 0;
             self.unique.set(self.unique.get() + 1);
             let value = self.unique.get().to_string();
@@ -76,7 +76,7 @@ impl Story {
                 true => format!("INCR count{key}"),
                 false => format!("SET key{key} {value}"),
             };
-            match ask(&machine, &request).await {
+            match send(&machine, &request).await {
                 Ok(Reply::Int(_)) if is_count => {
                     *self
                         .sums
@@ -86,9 +86,9 @@ impl Story {
                 }
                 Ok(Reply::Text(_)) => {
                     let ended = Instant::now();
-                    let written = Written {
+                    let written = AckedWrite {
                         value,
-                        begun,
+                        started,
                         ended,
                     };
                     let mut values = self.values.borrow_mut();
@@ -101,14 +101,14 @@ impl Story {
     }
 
     /// What every node answers once they agree.
-    async fn settle(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
+    async fn converge(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
         let keys = (0..KEYS).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
-        let keys: Vec<String> = keys.chain(self.gone.borrow().iter().cloned()).collect();
-        let (begun, mut all, mut since) = (Instant::now(), Vec::new(), Instant::now());
-        while begun.elapsed() < SETTLE {
+        let keys: Vec<String> = keys.chain(self.deleted.borrow().iter().cloned()).collect();
+        let (started, mut all, mut since) = (Instant::now(), Vec::new(), Instant::now());
+        while started.elapsed() < CONVERGE_TIMEOUT {
             let mut now = Vec::new();
             for machine in &cluster.machines {
-                let reply = ask_sure(machine, &format!("MGET {}", keys.join(" "))).await?;
+                let reply = send_with_retries(machine, &format!("MGET {}", keys.join(" "))).await?;
                 now.push(reply.elements().to_vec());
             }
             let is_same = now.iter().all(|one| *one == now[0]);
@@ -127,7 +127,7 @@ impl Story {
     }
 
     fn check(&self, found: &BTreeMap<String, Reply>) -> Result<(), String> {
-        for key in self.gone.borrow().iter() {
+        for key in self.deleted.borrow().iter() {
             if found[key] != Reply::Nil {
                 return Err(format!("{key} was deleted and is there: {:?}", found[key]));
             }
@@ -138,13 +138,13 @@ impl Story {
             }
         }
         for (key, all) in self.values.borrow().iter() {
-            let is_found = |one: &&Written| found[key] == Reply::Text(one.value.clone());
+            let is_found = |one: &&AckedWrite| found[key] == Reply::Text(one.value.clone());
             let Some(winner) = all.iter().find(is_found) else {
                 return Err(format!("{key} is {:?}, which nobody wrote", found[key]));
             };
-            let limit = winner.ended + Duration::from_millis(CLOCK_MS);
-            if let Some(later) = all.iter().find(|one| one.begun > limit) {
-                let (value, late) = (&later.value, later.begun - winner.ended);
+            let limit = winner.ended + Duration::from_millis(CLOCK_ERROR_MS);
+            if let Some(later) = all.iter().find(|one| one.started > limit) {
+                let (value, late) = (&later.value, later.started - winner.ended);
                 return Err(format!(
                     "{key} is {:?}, and {late:?} later {value} was written",
                     found[key]
@@ -159,21 +159,21 @@ impl Story {
 #[derive(Clone, Copy, PartialEq)]
 enum Round {
     /// Nodes are cut off, and write all the same.
-    Cut,
+    Partition,
     /// One is away for longer than deletes are remembered.
-    Away,
+    LongOutage,
     /// One dies, with or without its disk.
-    Dies,
+    Crash,
 }
 
-async fn act(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
-    let mut setup = Plan::of_three(seed, &[]).setup;
+async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
+    let mut setup = Plan::three_nodes(seed, &[]).setup;
     (setup.is_eventual, setup.cores) = (true, [1, 3][seed as usize % 2]);
     let cluster = Cluster::new(setup);
     cluster.machines.iter().for_each(|one| cluster.start(one));
-    let story = Rc::new(Story::default());
+    let oracle = Rc::new(Oracle::default());
     for machine in &cluster.machines {
-        ask_sure(machine, "GET nothing").await?;
+        send_with_retries(machine, "GET nothing").await?;
     }
     for (number, round) in rounds.iter().enumerate() {
         // One clock is wrong. Two of three would be right.
@@ -181,14 +181,14 @@ async fn act(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         sim::set_clock(1 + seed % 3, off_ms);
         let doomed: Vec<String> = (0..KEYS).map(|n| format!("gone{number}:{n}")).collect();
         for key in &doomed {
-            ask_sure(cluster.any(), &format!("SET {key} 1")).await?;
+            send_with_retries(cluster.any(), &format!("SET {key} 1")).await?;
         }
         for machine in &cluster.machines {
             for key in &doomed {
-                let begun = Instant::now();
-                while ask_sure(machine, &format!("GET {key}")).await? == Reply::Nil {
+                let started = Instant::now();
+                while send_with_retries(machine, &format!("GET {key}")).await? == Reply::Nil {
                     rt::sleep(Duration::from_millis(50)).await;
-                    if begun.elapsed() > SETTLE {
+                    if started.elapsed() > CONVERGE_TIMEOUT {
                         return Err(format!("node {} never heard of {key}", machine.number));
                     }
                 }
@@ -197,54 +197,56 @@ async fn act(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         // Some counters begin anew, on all sides of what comes.
         for key in (0..KEYS).map(|n| format!("count{n}")) {
             if sim::below(2) == 0 {
-                ask_sure(cluster.any(), &format!("DEL {key}")).await?;
-                story.sums.borrow_mut().remove(&key);
+                send_with_retries(cluster.any(), &format!("DEL {key}")).await?;
+                oracle.sums.borrow_mut().remove(&key);
             }
         }
         // What is counted until now is everywhere: a node that dies takes nothing with it.
-        story.settle(&cluster).await?;
-        let away = cluster.any().clone();
+        oracle.converge(&cluster).await?;
+        let victim = cluster.any().clone();
         match round {
-            Round::Dies if sim::below(2) == 0 => cluster.wipe(&away),
-            Round::Dies => cluster.kill(&away),
-            Round::Cut if sim::below(3) == 0 => (1..=3).for_each(|one| cut_off(&cluster, one)),
-            _ => cut_off(&cluster, away.number),
+            Round::Crash if sim::below(2) == 0 => cluster.wipe(&victim),
+            Round::Crash => cluster.kill(&victim),
+            Round::Partition if sim::below(3) == 0 => {
+                (1..=3).for_each(|one| isolate(&cluster, one))
+            }
+            _ => isolate(&cluster, victim.number),
         }
         let stop = Rc::new(Cell::new(false));
         for machine in &cluster.machines {
-            if machine.number != away.number || *round == Round::Cut {
-                let writing = story.clone().write(machine.clone(), stop.clone());
+            if machine.number != victim.number || *round == Round::Partition {
+                let writing = oracle.clone().write(machine.clone(), stop.clone());
                 rt::spawn(writing);
             }
         }
         let others = cluster
             .machines
             .iter()
-            .filter(|one| one.number != away.number);
+            .filter(|one| one.number != victim.number);
         let other = others.last().expect("three machines").clone();
         for key in doomed {
-            ask(&other, &format!("DEL {key}")).await?;
-            story.gone.borrow_mut().push(key);
+            send(&other, &format!("DEL {key}")).await?;
+            oracle.deleted.borrow_mut().push(key);
         }
         match round {
-            Round::Away => pause(14_000, 16_000).await,
+            Round::LongOutage => pause(14_000, 16_000).await,
             _ => pause(1000, 5000).await,
         }
         let jumps_ms = [0, 3_600_000, -3_600_000][sim::below(3) as usize];
         sim::set_clock(1 + seed % 3, jumps_ms);
         pause(500, 1000).await;
         heal_all(&cluster);
-        cluster.power_up(&away);
-        if !away.is_up() {
-            cluster.start(&away);
+        cluster.power_up(&victim);
+        if !victim.is_up() {
+            cluster.start(&victim);
         }
         pause(100, 1000).await;
         stop.set(true);
         rt::sleep(Duration::from_secs(1)).await;
-        let found = story.settle(&cluster).await?;
-        story
+        let found = oracle.converge(&cluster).await?;
+        oracle
             .check(&found)
-            .map_err(|why| format!("round {number}: {why}"))?;
+            .map_err(|reason| format!("round {number}: {reason}"))?;
     }
     cluster.alarm.take().map_or(Ok(()), Err)
 }
@@ -253,8 +255,8 @@ fn run(seed: u64, rounds: &'static [Round], bug: Option<Bug>) -> Result<(), Stri
     let thread = std::thread::Builder::new().stack_size(16 * 1024 * 1024);
     let running = thread.spawn(move || {
         sim::run(seed, async move {
-            sim::put_in(bug);
-            act(seed, rounds).await
+            sim::plant_bug(bug);
+            run_rounds(seed, rounds).await
         })
     });
     let panicked = |_| Err("a panic".to_string());
@@ -262,25 +264,31 @@ fn run(seed: u64, rounds: &'static [Round], bug: Option<Bug>) -> Result<(), Stri
 }
 
 #[test]
-fn nodes_come_to_the_same_whatever_happens() {
+fn eventual_databases_converge_under_faults() {
     for seed in 0..3 {
-        let held = run(
+        let result = run(
             seed,
-            &[Round::Cut, Round::Away, Round::Dies, Round::Cut],
+            &[
+                Round::Partition,
+                Round::LongOutage,
+                Round::Crash,
+                Round::Partition,
+            ],
             None,
         );
-        assert_eq!(held, Ok(()), "seed {seed}");
+        assert_eq!(result, Ok(()), "seed {seed}");
     }
 }
 
 /// A fault put in on purpose.
 #[test]
-fn deletes_that_are_forgotten_too_early_are_found() {
-    let found = (0..10).find_map(|seed| run(seed, &[Round::Cut], Some(Bug::ForgetDeletes)).err());
+fn premature_tombstone_collection_is_found() {
+    let found = (0..10)
+        .find_map(|seed| run(seed, &[Round::Partition], Some(Bug::PurgeTombstonesEarly)).err());
     assert!(
         found
             .as_ref()
-            .is_some_and(|why| why.contains("was deleted")),
+            .is_some_and(|reason| reason.contains("was deleted")),
         "{found:?}"
     );
 }

@@ -29,26 +29,26 @@
 //! `node::simulated`), and threads: all cores of a node share the one.
 
 mod bad_disk;
-mod bugs;
-mod bystanders;
 mod check;
 mod client;
 mod cluster;
+mod convergence;
 mod disasters;
 mod disk;
 mod durability;
-mod ending;
 #[allow(
     clippy::double_ended_iterator_last,
     reason = "exempt: older than this check"
 )]
 mod eventual;
+mod global_clients;
 #[path = "../history/mod.rs"]
 mod history;
 mod nemesis;
 mod outages;
 mod ownership;
 mod pipelines;
+mod planted_bugs;
 mod record;
 mod reply;
 #[allow(
@@ -56,10 +56,10 @@ mod reply;
     reason = "exempt: older than this check"
 )]
 mod run;
+mod scenarios;
 mod seeds;
 mod splits;
 mod splitting;
-mod stories;
 mod swarm;
 mod system;
 #[allow(

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use quorate::rt::sim::net::{self, Way};
+use quorate::rt::sim::net::{self, NetLink};
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
 use crate::workload::Worker;
-use crate::{bad_disk, outages, stories};
+use crate::{bad_disk, outages, scenarios};
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ pub const ALL: &[Fault] = &[
 ];
 
 /// Faults that are a whole story, told of three nodes: for tests of their own.
-pub const STORIES: &[Fault] = &[
+pub const SCENARIOS: &[Fault] = &[
     Fault::ForgottenVote,
     Fault::ForgottenTail,
     Fault::PowerLoss,
@@ -108,14 +108,14 @@ pub const STORIES: &[Fault] = &[
 
 /// Does harm until `stop`, and ends what it has begun. Answers how many stories it told; who reads
 /// in them is made by `reader`, for a machine.
-pub async fn rage(
+pub async fn inject_faults(
     cluster: &Rc<Cluster>,
     faults: &[Fault],
     stop: &Cell<bool>,
     reader: impl Fn(u64) -> Worker,
 ) -> u64 {
-    let mut told = 0;
-    let mut count = |story: Option<()>| told += u64::from(story.is_some());
+    let mut completed = 0;
+    let mut count = |scenario: Option<()>| completed += u64::from(scenario.is_some());
     while !stop.get() {
         pause(20, 600).await;
         let fault = faults[sim::below(faults.len() as u64) as usize];
@@ -124,8 +124,8 @@ pub async fn rage(
         }
         match fault {
             Fault::Partition => partition(cluster).await,
-            Fault::Weather => weather(cluster),
-            Fault::Breaks => break_some(cluster),
+            Fault::Weather => degrade_link(cluster),
+            Fault::Breaks => break_connections(cluster),
             Fault::Kill => kill(cluster),
             Fault::Stop => stop_one(cluster),
             Fault::Crash => crash(cluster),
@@ -140,15 +140,15 @@ pub async fn rage(
             Fault::Pause => outages::suspend(cluster),
             Fault::OneWay => outages::cut_one_way(cluster),
             Fault::Descriptors => outages::exhaust_descriptors(cluster),
-            Fault::BadDisk => count(bad_disk::story(cluster, &reader).await),
-            Fault::ForgottenTail => count(stories::forgotten_tail(cluster).await),
-            Fault::ForgottenVote => count(stories::forgotten_vote(cluster).await),
-            Fault::PowerLoss => count(stories::power_loss(cluster).await),
-            Fault::LateAnswer => count(stories::late_answer(cluster, &reader).await),
-            Fault::LostMajority => count(stories::lost_majority(cluster).await),
+            Fault::BadDisk => count(bad_disk::scenario(cluster, &reader).await),
+            Fault::ForgottenTail => count(scenarios::forgotten_tail(cluster).await),
+            Fault::ForgottenVote => count(scenarios::forgotten_vote(cluster).await),
+            Fault::PowerLoss => count(scenarios::power_loss(cluster).await),
+            Fault::LateAnswer => count(scenarios::late_response(cluster, &reader).await),
+            Fault::LostMajority => count(scenarios::lost_majority(cluster).await),
         }
     }
-    told
+    completed
 }
 
 pub async fn pause(ms_min: u64, ms_max: u64) {
@@ -156,18 +156,18 @@ pub async fn pause(ms_min: u64, ms_max: u64) {
     rt::sleep(Duration::from_millis(ms)).await;
 }
 
-pub fn change_way(from: u64, to: u64, change: impl Fn(&mut Way)) {
-    let mut way = net::way(from, to);
-    change(&mut way);
-    net::set_way(from, to, way);
+pub fn update_link(from: u64, to: u64, change: impl Fn(&mut NetLink)) {
+    let mut link = net::net_link(from, to);
+    change(&mut link);
+    net::set_net_link(from, to, link);
 }
 
 pub fn cut(from: u64, to: u64) {
-    change_way(from, to, |way| way.is_cut = true);
+    update_link(from, to, |link| link.is_partitioned = true);
 }
 
 pub fn heal(from: u64, to: u64) {
-    change_way(from, to, |way| way.is_cut = false);
+    update_link(from, to, |link| link.is_partitioned = false);
 }
 
 pub fn cut_between(one: u64, other: u64) {
@@ -180,7 +180,7 @@ pub fn heal_between(one: u64, other: u64) {
     heal(other, one);
 }
 
-pub fn cut_off(cluster: &Cluster, machine: u64) {
+pub fn isolate(cluster: &Cluster, machine: u64) {
     for other in 1..=cluster.setup.nodes {
         cut_between(machine, other);
     }
@@ -189,7 +189,7 @@ pub fn cut_off(cluster: &Cluster, machine: u64) {
 pub fn heal_all(cluster: &Cluster) {
     for from in 1..=cluster.setup.nodes {
         for to in 1..=cluster.setup.nodes {
-            net::set_way(from, to, Way::default());
+            net::set_net_link(from, to, NetLink::default());
         }
     }
 }
@@ -213,7 +213,7 @@ async fn partition(cluster: &Cluster) {
         1 => (1..=nodes)
             .filter(|other| *other != one)
             .for_each(|other| cut(one, other)),
-        2 => cut_off(cluster, one),
+        2 => isolate(cluster, one),
         // Two that see everybody but each other.
         3 => {
             cut_between(one, 1 + one % nodes);
@@ -233,23 +233,23 @@ async fn partition(cluster: &Cluster) {
     heal_cuts(cluster);
 }
 
-fn weather(cluster: &Cluster) {
+fn degrade_link(cluster: &Cluster) {
     let nodes = cluster.setup.nodes;
     let (from, to) = (1 + sim::below(nodes), 1 + sim::below(nodes));
-    let bad = sim::below(3);
-    change_way(from, to, |way| {
-        way.delay_us_max = [400, 5000, 80_000][bad as usize];
-        way.loss_permille = [0, 10, 100][bad as usize];
+    let severity = sim::below(3);
+    update_link(from, to, |link| {
+        link.delay_us_max = [400, 5000, 80_000][severity as usize];
+        link.loss_permille = [0, 10, 100][severity as usize];
     });
 }
 
-fn break_some(cluster: &Cluster) {
+fn break_connections(cluster: &Cluster) {
     let (one, other) = (cluster.any().number, cluster.any().number);
-    net::break_between(one, other);
+    net::reset_between(one, other);
 }
 
 /// Starts the machine's node again after a while, whatever happens meanwhile.
-pub fn come_back(cluster: &Rc<Cluster>, machine: &Rc<Machine>, ms_max: u64) {
+pub fn restart_later(cluster: &Rc<Cluster>, machine: &Rc<Machine>, ms_max: u64) {
     let (cluster, machine) = (cluster.clone(), machine.clone());
     rt::spawn(async move {
         pause(20, ms_max).await;
@@ -267,26 +267,26 @@ fn kill(cluster: &Rc<Cluster>) {
         1 | 2 => cluster
             .machines
             .iter()
-            .filter(|one| one.leads())
+            .filter(|one| one.is_leader())
             .cloned()
             .collect(),
         _ => vec![cluster.any().clone()],
     };
     for machine in machines.iter().filter(|one| one.is_up()) {
         cluster.kill(machine);
-        come_back(cluster, machine, 2500);
+        restart_later(cluster, machine, 2500);
     }
 }
 
 /// Has a node stop as it does when it is told to, mostly the leader.
 fn stop_one(cluster: &Rc<Cluster>) {
     let group = cluster.any_group();
-    let leader = group.iter().find(|one| one.leads());
+    let leader = group.iter().find(|one| one.is_leader());
     let machine = match leader {
         Some(leader) if sim::below(4) > 0 => leader,
         _ => cluster.any(),
     };
-    let (kept, stopped) = (cluster.clone(), machine.clone());
+    let (shared, stopped) = (cluster.clone(), machine.clone());
     let start = machine.starts.get();
     let (left, has_left) = oneshot::channel();
     on_node(machine, move |running| async move {
@@ -295,8 +295,8 @@ fn stop_one(cluster: &Rc<Cluster>) {
     });
     rt::spawn(async move {
         if has_left.await.is_ok() && stopped.is_up() && stopped.starts.get() == start {
-            kept.kill(&stopped);
-            come_back(&kept, &stopped, 500);
+            shared.kill(&stopped);
+            restart_later(&shared, &stopped, 500);
         }
     });
 }
@@ -306,10 +306,10 @@ pub fn may_crash(cluster: &Cluster, victim: &Machine) -> bool {
     cluster.setup.is_durable()
         || cluster.is_learner(victim)
         || cluster
-            .fellows(victim)
+            .group_voters(victim)
             .iter()
             .filter(|one| one.number != victim.number)
-            .all(|one| one.is_sound())
+            .all(|one| one.is_healthy_voter())
 }
 
 fn crash(cluster: &Rc<Cluster>) {
@@ -321,7 +321,7 @@ fn crash(cluster: &Rc<Cluster>) {
     for machine in machines.iter().filter(|one| one.is_up()) {
         if may_crash(cluster, machine) {
             cluster.crash(machine);
-            come_back(cluster, machine, 3000);
+            restart_later(cluster, machine, 3000);
         }
     }
 }
@@ -335,7 +335,7 @@ fn disk(cluster: &Rc<Cluster>) {
             rt::spawn(async move {
                 pause(100, 1500).await;
                 cluster.kill(&machine);
-                come_back(&cluster, &machine, 500);
+                restart_later(&cluster, &machine, 500);
             });
         }
         1 => machine.disk.sync_us_max.set(400_000),
@@ -352,12 +352,12 @@ fn clock(cluster: &Cluster) {
 /// Asks a node for something that may take its time, and may never come to an end.
 pub fn on_node<F>(
     machine: &Rc<Machine>,
-    ask: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F,
+    task: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F,
 ) where
     F: Future<Output = ()> + 'static,
 {
     if let (Some(process), Some(running)) = (machine.process(), machine.running()) {
-        sim::spawn_in(process, ask(running));
+        sim::spawn_in(process, task(running));
     }
 }
 
@@ -369,7 +369,7 @@ fn checkpoint(cluster: &Cluster) {
 }
 
 pub fn transfer(cluster: &Cluster) {
-    for machine in cluster.machines.iter().filter(|one| one.leads()) {
+    for machine in cluster.machines.iter().filter(|one| one.is_leader()) {
         on_node(machine, |running| async move {
             let _ = running.transfer().await;
         });
@@ -384,24 +384,24 @@ async fn members(cluster: &Rc<Cluster>) {
     }
     cluster.changes.set(cluster.changes.get() + 1);
     cluster.has_changed_voters.set(true);
-    let kept = cluster.clone();
+    let shared = cluster.clone();
     let any = || &group[sim::below(group.len() as u64) as usize];
     let id = any().node_id();
-    let asked = any().clone();
-    on_node(&asked, move |running| async move {
+    let target = any().clone();
+    on_node(&target, move |running| async move {
         let _ = running.change(&format!("DEMOTE {id}")).await;
         pause(100, 2000).await;
         let promoted = running.change(&format!("PROMOTE {id}")).await;
         // Otherwise nobody knows how far it has come.
         if promoted.is_ok() {
-            kept.changes.set(kept.changes.get() - 1);
+            shared.changes.set(shared.changes.get() - 1);
         }
     });
 }
 
 fn wipe(cluster: &Rc<Cluster>) {
     let victim = cluster.any().clone();
-    let group = cluster.fellows(&victim);
+    let group = cluster.group_voters(&victim);
     if !victim.is_up() || !are_voters(&group) || cluster.changes.get() > 0 {
         return;
     }
@@ -413,7 +413,7 @@ fn wipe(cluster: &Rc<Cluster>) {
         return;
     }
     cluster.wipe(&victim);
-    come_back(cluster, &victim, 2000);
+    restart_later(cluster, &victim, 2000);
 }
 
 /// Whether every machine's node runs, and is a voter in the eyes of a leader that has a quorum.
@@ -422,15 +422,15 @@ pub fn all_are_voters(cluster: &Cluster) -> bool {
 }
 
 fn are_voters(machines: &[Rc<Machine>]) -> bool {
-    let leader = machines.iter().find(|one| one.leads());
+    let leader = machines.iter().find(|one| one.is_leader());
     let Some(running) = leader.and_then(|leader| leader.running()) else {
         return false;
     };
     let state = running.state();
     let is_voter = |machine: &Rc<Machine>| {
         let id = machine.node_id();
-        machine.is_sound() && state.voters.iter().any(|voter| voter.id == id)
+        machine.is_healthy_voter() && state.voters.iter().any(|voter| voter.id == id)
     };
-    let whole = state.has_quorum && !state.is_changing;
-    whole && machines.iter().all(is_voter) && state.voters.len() == machines.len()
+    let is_stable = state.has_quorum && !state.is_changing;
+    is_stable && machines.iter().all(is_voter) && state.voters.len() == machines.len()
 }

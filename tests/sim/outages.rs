@@ -12,8 +12,8 @@ use crate::nemesis::{cut, heal, pause};
 fn victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
     let (kind, one) = (sim::below(5), cluster.any().number);
     let is_victim = |machine: &&Rc<Machine>| match kind {
-        0 => machine.leads(),
-        1 => !machine.leads(),
+        0 => machine.is_leader(),
+        1 => !machine.is_leader(),
         2 => sim::below(2) == 0,
         _ => machine.number == one,
     };
@@ -66,7 +66,7 @@ pub fn exhaust_descriptors(cluster: &Cluster) {
     for machine in victims(cluster) {
         let one = machine.number;
         sim::net::set_out_of_descriptors(one, true);
-        sim::net::break_between(one, cluster.any().number);
+        sim::net::reset_between(one, cluster.any().number);
         later(move || sim::net::set_out_of_descriptors(one, false));
     }
 }

@@ -17,7 +17,7 @@ use quorate::raft::{Destination, group_of};
 use quorate::rt::sim;
 use quorate::slot::SlotRange;
 
-use crate::cluster::number_at;
+use crate::cluster::machine_number;
 use crate::record::History;
 
 #[derive(Debug, Clone)]
@@ -62,7 +62,7 @@ pub enum Stage {
 }
 
 /// A split has reached a stage on a machine.
-pub type Moment = (Stage, u64, Split);
+pub type SplitEvent = (Stage, u64, Split);
 
 #[derive(Default)]
 pub struct Splits {
@@ -73,7 +73,7 @@ pub struct Splits {
     committed: RefCell<Vec<Split>>,
     /// Machines that are voters in some fork entry.
     forked: RefCell<Vec<u64>>,
-    pub listener: RefCell<Option<UnboundedSender<Moment>>>,
+    pub listener: RefCell<Option<UnboundedSender<SplitEvent>>>,
 }
 
 impl Splits {
@@ -85,7 +85,11 @@ impl Splits {
             return;
         };
         if before.leaving.is_empty() {
-            let leaving = after.leaving.iter().map(|one| number_at(&one.0)).collect();
+            let leaving = after
+                .leaving
+                .iter()
+                .map(|one| machine_number(&one.0))
+                .collect();
             let split = Split {
                 at,
                 group,
@@ -139,13 +143,13 @@ impl Splits {
             else {
                 continue;
             };
-            let own = Handover {
+            let handover = Handover {
                 group: split.group,
                 epoch,
             };
             let mut found = decisions(split.searched).into_iter();
             split.decision = found
-                .find(|(_, of, _)| *of == own)
+                .find(|(_, of, _)| *of == handover)
                 .map(|(index, _, decision)| (decision, index));
             split.searched = last.index;
             if split.decision.is_some() {
@@ -193,7 +197,7 @@ impl Splits {
     }
 
     /// `machine` has been wiped after an abort.
-    pub fn forget_fork(&self, machine: u64) {
+    pub fn clear_fork(&self, machine: u64) {
         self.forked.borrow_mut().retain(|one| *one != machine);
     }
 
@@ -224,14 +228,14 @@ impl Splits {
                 && one.at.index < index
                 && one.leaving.contains(&machine)
         };
-        let why = match (self.slots(group, index), committed.iter().find(has_left)) {
+        let reason = match (self.slots(group, index), committed.iter().find(has_left)) {
             (None, _) => "which no split has given slots to".to_string(),
             (Some(slots), _) if !slots.contains(&slot) => format!("which owns {slots:?}"),
             (_, Some(split)) => format!("which it left by {split:?}"),
             _ => return Ok(()),
         };
         Err(format!(
-            "serves slot {slot} at index {index} for group {group}, {why}"
+            "serves slot {slot} at index {index} for group {group}, {reason}"
         ))
     }
 }

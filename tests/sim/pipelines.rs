@@ -13,20 +13,20 @@ use crate::history::Kind;
 use crate::nemesis::pause;
 use crate::record::History;
 use crate::reply::Reply;
-use crate::workload::{PATIENCE, Refusal, Worker, judge};
+use crate::workload::{REPLY_TIMEOUT, RequestError, Worker, classify};
 
 /// Keys `p0` and on. Each quarter of the slots has at least one.
 pub const KEYS: u64 = 12;
 
 /// One command.
 #[derive(Debug, Clone)]
-pub struct Piped {
+pub struct PipelinedOp {
     key: u64,
     /// What it appends; `None` for a read.
     value: Option<String>,
     /// The same for all of a pipeline, whose commands are recorded in order.
     pipeline: u64,
-    begun: u64,
+    started: u64,
     ended: u64,
     /// The key's length after it.
     length: Result<usize, Kind>,
@@ -34,7 +34,7 @@ pub struct Piped {
 
 impl Worker {
     /// Sends pipelines to its own node, with pauses below `think_ms`, `count` times or until it is stopped.
-    pub async fn pipe(self: Rc<Self>, count: u64, think_ms: u64) {
+    pub async fn run_pipelines(self: Rc<Self>, count: u64, think_ms: u64) {
         let mut session = None;
         for _ in (0..count).take_while(|_| !self.stop.get()) {
             let open = session.take().filter(Session::is_alive);
@@ -47,12 +47,13 @@ impl Worker {
     }
 
     async fn pipeline(&self, session: &Session) {
-        let (pipeline, begun, first) = (self.history.unique(), History::now(), sim::below(KEYS));
-        let draw = |_| {
+        let (pipeline, started, first) = (self.history.unique(), History::now(), sim::below(KEYS));
+        let random_command = |_| {
             let value = (sim::below(3) > 0).then(|| format!("{};", self.history.unique()));
             ((first + sim::below(3)) % KEYS, value)
         };
-        let commands: Vec<(u64, Option<String>)> = (0..1 + sim::below(8)).map(draw).collect();
+        let commands: Vec<(u64, Option<String>)> =
+            (0..1 + sim::below(8)).map(random_command).collect();
         let words = |(key, value): &(u64, Option<String>)| match value {
             Some(value) => format!("APPEND p{key} {value}"),
             None => format!("STRLEN p{key}"),
@@ -60,19 +61,19 @@ impl Worker {
         let requests: Vec<String> = commands.iter().map(words).collect();
         let replies = session.send(&requests);
         for (((key, value), request), reply) in commands.into_iter().zip(&requests).zip(replies) {
-            let reply = session.receive(reply, PATIENCE).await;
+            let reply = session.receive(reply, REPLY_TIMEOUT).await;
             self.expect_reply(session, request, &reply);
-            let length = match judge(&self.cluster, reply, request) {
+            let length = match classify(&self.cluster, reply, request) {
                 Ok(Reply::Int(length)) => Ok(length as usize),
                 Ok(other) => panic!("{request}: {other:?}"),
                 Err(refusal) => Err(refusal.kind),
             };
             self.history.count(length.err().unwrap_or(Kind::Ok));
-            self.history.piped.borrow_mut().push(Piped {
+            self.history.pipelined.borrow_mut().push(PipelinedOp {
                 key,
                 value,
                 pipeline,
-                begun,
+                started,
                 ended: History::now(),
                 length,
             });
@@ -80,14 +81,14 @@ impl Worker {
     }
 
     /// Reads a key at the end, and notes how many commands had ended before.
-    pub async fn read_piped(&self, session: &Session, key: u64) -> Result<(), Refusal> {
-        let known = self.history.piped.borrow().len();
-        let text = match self.ask(session, &[format!("GET p{key}")]).await? {
+    pub async fn read_pipelined(&self, session: &Session, key: u64) -> Result<(), RequestError> {
+        let known = self.history.pipelined.borrow().len();
+        let text = match self.request(session, &[format!("GET p{key}")]).await? {
             Reply::Nil => String::new(),
             reply => reply.text().to_string(),
         };
         self.history
-            .piped_texts
+            .pipelined_values
             .borrow_mut()
             .push((key, known, text));
         Ok(())
@@ -95,20 +96,18 @@ impl Worker {
 }
 
 /// Whether all commands fit each of the last `texts`.
-pub fn check(piped: &[Piped], texts: &[(u64, usize, String)]) -> Result<(), String> {
+pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), String> {
     let mut texts = texts.to_vec();
     texts.sort();
     texts.dedup();
     texts.iter().try_for_each(|(key, known, text)| {
-        let commands: Vec<&Piped> = piped[..*known]
-            .iter()
-            .filter(|one| one.key == *key)
-            .collect();
-        check_key(&commands, text).map_err(|why| format!("p{key} is not linearizable: {why}"))
+        let commands: Vec<&PipelinedOp> =
+            ops[..*known].iter().filter(|one| one.key == *key).collect();
+        check_key(&commands, text).map_err(|reason| format!("p{key} is not linearizable: {reason}"))
     })
 }
 
-fn check_key(commands: &[&Piped], text: &str) -> Result<(), String> {
+fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
     let (mut ends, mut end) = (BTreeMap::new(), 0);
     for value in text.split_inclusive(';') {
         end += value.len();
@@ -116,7 +115,7 @@ fn check_key(commands: &[&Piped], text: &str) -> Result<(), String> {
             return Err(format!("{value} was applied twice"));
         }
     }
-    for (place, one) in commands.iter().enumerate() {
+    for (index, one) in commands.iter().enumerate() {
         let found = one.value.as_deref().map(|value| ends.get(value).copied());
         let at = match (one.length, found) {
             (Ok(length), Some(found)) if found != Some(length) => {
@@ -133,9 +132,10 @@ fn check_key(commands: &[&Piped], text: &str) -> Result<(), String> {
         };
         let start = at - one.value.as_ref().map_or(0, String::len);
         // They are recorded as they end, so whatever precedes it is among the earlier ones.
-        let precedes = |other: &Piped| other.ended < one.begun || other.pipeline == one.pipeline;
-        let is_later = |other: &Piped| other.length.is_ok_and(|length| length > start);
-        let mut earlier = commands[..place].iter();
+        let precedes =
+            |other: &PipelinedOp| other.ended < one.started || other.pipeline == one.pipeline;
+        let is_later = |other: &PipelinedOp| other.length.is_ok_and(|length| length > start);
+        let mut earlier = commands[..index].iter();
         if let Some(other) = earlier.find(|other| precedes(other) && is_later(other)) {
             return Err(format!("{one:?} has overtaken {other:?}"));
         }
@@ -145,11 +145,11 @@ fn check_key(commands: &[&Piped], text: &str) -> Result<(), String> {
 
 #[test]
 fn a_corrupt_history_is_rejected() {
-    let command = |value: Option<&str>, pipeline, length| Piped {
+    let command = |value: Option<&str>, pipeline, length| PipelinedOp {
         key: 0,
         value: value.map(str::to_string),
         pipeline,
-        begun: pipeline * 10,
+        started: pipeline * 10,
         ended: pipeline * 10 + 5,
         length,
     };
@@ -164,9 +164,9 @@ fn a_corrupt_history_is_rejected() {
         (command(None, 2, Ok(0)), "1;", "overtaken"),
         (command(None, 2, Ok(4)), "1;", "what is lost"),
     ] {
-        let why = check_key(&[&first, &second], text).err();
-        let why = why.unwrap_or_default();
-        let fits = why.contains(symptom) && why.is_empty() == symptom.is_empty();
-        assert!(fits, "{second:?} in {text}: {why}");
+        let reason = check_key(&[&first, &second], text).err();
+        let reason = reason.unwrap_or_default();
+        let is_expected = reason.contains(symptom) && reason.is_empty() == symptom.is_empty();
+        assert!(is_expected, "{second:?} in {text}: {reason}");
     }
 }

@@ -7,19 +7,19 @@ use std::rc::Rc;
 use quorate::rt::sim;
 
 use crate::history::{Event, Kind};
-use crate::pipelines::Piped;
+use crate::pipelines::PipelinedOp;
 
 /// Keys in use at a time, of each kind; after their share of requests they make room for new ones,
 /// the next generation.
 pub const KEYS: u64 = 3;
-const SHARE: usize = 40;
+const OPS_PER_GENERATION: usize = 40;
 
 /// The generation of keys that is in use, of each kind.
 #[derive(Clone, Copy, Debug)]
 pub struct Generations {
-    pub singles: u64,
+    pub registers: u64,
     pub lists: u64,
-    pub texts: u64,
+    pub strings: u64,
     pub queues: u64,
 }
 
@@ -31,7 +31,7 @@ impl Generations {
 
 /// What was done to one key, and what came back.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Act {
+pub enum KeyOp {
     Set(String),
     /// The length behind it, where it is known.
     Append(String, Option<i64>),
@@ -50,22 +50,22 @@ pub enum Popped {
 
 /// One request for one key. `ended` is the end of time where its end was not heard of.
 #[derive(Clone, Debug)]
-pub struct Single {
+pub struct KeyRequest {
     pub client: u64,
     pub key: u64,
-    pub begun: u64,
+    pub started: u64,
     pub ended: u64,
-    pub act: Act,
+    pub op: KeyOp,
 }
 
 /// An entry of a stream that a consumer of its group was given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct StreamDelivery {
     pub key: u64,
     pub id: String,
     pub client: u64,
     /// It was acknowledged before.
-    pub is_back: bool,
+    pub was_acked: bool,
 }
 
 /// How many requests came to which end.
@@ -81,8 +81,8 @@ pub struct Counts {
 impl Counts {
     /// Whether at least so many percent of the requests were acknowledged, and there were any.
     pub fn has_acknowledged(&self, percent: u64) -> bool {
-        let asked = self.acknowledged + self.refused + self.uncertain;
-        self.acknowledged > 0 && self.acknowledged * 100 >= asked * percent
+        let total = self.acknowledged + self.refused + self.uncertain;
+        self.acknowledged > 0 && self.acknowledged * 100 >= total * percent
     }
 
     pub fn add(&mut self, other: Counts) {
@@ -96,19 +96,19 @@ impl Counts {
 /// Everything that was recorded.
 #[derive(Default)]
 pub struct History {
-    pub singles: RefCell<Vec<Single>>,
+    pub registers: RefCell<Vec<KeyRequest>>,
     pub lists: RefCell<Vec<Event>>,
-    pub texts: RefCell<Vec<Event>>,
+    pub strings: RefCell<Vec<Event>>,
     /// Lists from which clients pop, and may wait for that.
-    pub queues: RefCell<Vec<Single>>,
+    pub queues: RefCell<Vec<KeyRequest>>,
     /// What consumers of groups were given, and what they have acknowledged: keys and ids.
-    pub given: RefCell<Vec<Given>>,
+    pub deliveries: RefCell<Vec<StreamDelivery>>,
     pub acknowledged: RefCell<BTreeSet<(u64, String)>>,
     /// Keys that may go for want of room were set with these numbers, and acknowledged.
     pub cached: RefCell<Vec<u64>>,
     /// The commands of `pipelines`, and what their keys held at the end.
-    pub piped: RefCell<Vec<Piped>>,
-    pub piped_texts: RefCell<Vec<(u64, usize, String)>>,
+    pub pipelined: RefCell<Vec<PipelinedOp>>,
+    pub pipelined_values: RefCell<Vec<(u64, usize, String)>>,
     pub counts: Cell<Counts>,
     next: Cell<u64>,
 }
@@ -128,10 +128,10 @@ impl History {
         // A transaction is two events.
         let transactions = |events: &RefCell<Vec<Event>>| events.borrow().len() / 2;
         Generations {
-            singles: (self.singles.borrow().len() / SHARE) as u64,
-            lists: (transactions(&self.lists) / SHARE) as u64,
-            texts: (transactions(&self.texts) / SHARE) as u64,
-            queues: (self.queues.borrow().len() / SHARE) as u64,
+            registers: (self.registers.borrow().len() / OPS_PER_GENERATION) as u64,
+            lists: (transactions(&self.lists) / OPS_PER_GENERATION) as u64,
+            strings: (transactions(&self.strings) / OPS_PER_GENERATION) as u64,
+            queues: (self.queues.borrow().len() / OPS_PER_GENERATION) as u64,
         }
     }
 
@@ -139,7 +139,7 @@ impl History {
         sim::now_ns().unwrap_or(0)
     }
 
-    pub fn note_eviction(&self) {
+    pub fn record_eviction(&self) {
         let mut counts = self.counts.get();
         counts.evicted += 1;
         self.counts.set(counts);

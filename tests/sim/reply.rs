@@ -17,7 +17,7 @@ impl Reply {
         }
         let end = bytes.windows(2).position(|two| two == b"\r\n")?;
         let line = String::from_utf8_lossy(&bytes[1..end]).into_owned();
-        let mut taken = end + 2;
+        let mut consumed = end + 2;
         let reply = match bytes[0] {
             b'+' => Reply::Text(line),
             b'-' => Reply::Error(line),
@@ -25,24 +25,24 @@ impl Reply {
             b'$' | b'*' if line == "-1" => Reply::Nil,
             b'$' => {
                 let length: usize = line.parse().expect("a length");
-                let text = bytes.get(taken..taken + length)?;
-                bytes.get(taken + length + 1)?;
-                taken += length + 2;
+                let text = bytes.get(consumed..consumed + length)?;
+                bytes.get(consumed + length + 1)?;
+                consumed += length + 2;
                 Reply::Text(String::from_utf8_lossy(text).into_owned())
             }
             b'*' => {
                 let count: usize = line.parse().expect("a count");
                 let mut elements = Vec::new();
                 for _ in 0..count {
-                    let (element, length) = Reply::read(&bytes[taken..])?;
+                    let (element, length) = Reply::read(&bytes[consumed..])?;
                     elements.push(element);
-                    taken += length;
+                    consumed += length;
                 }
                 Reply::Array(elements)
             }
             other => panic!("no reply begins with {other}"),
         };
-        Some((reply, taken))
+        Some((reply, consumed))
     }
 
     pub fn text(&self) -> &str {

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 
-use quorate::raft::shown_term;
+use quorate::raft::display_term;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
-use crate::bystanders::Bystanders;
 use crate::check;
 use crate::cluster::{Cluster, Setup};
+use crate::convergence;
 use crate::disasters::Disaster;
 use crate::durability;
-use crate::ending;
+use crate::global_clients::GlobalClients;
 use crate::nemesis::{self, Fault};
 use crate::record::{Counts, History};
-use crate::splitting::{Ambush, Splitter};
+use crate::splitting::{SplitFault, Splitter};
 use crate::workload::Worker;
 
 /// What a run does.
@@ -28,13 +28,13 @@ pub struct Plan {
     pub setup: Setup,
     pub faults: Vec<Fault>,
     /// Faults that are aimed at the steps of splits.
-    pub ambushes: Vec<Ambush>,
+    pub split_faults: Vec<SplitFault>,
     /// Each node also has a client that only reads: the others are soon stuck in a write on a deposed leader.
     pub has_readers: bool,
     /// How many nemeses draw from `faults` concurrently.
     pub nemeses: usize,
     /// Virtual time under load and faults.
-    pub length: Duration,
+    pub duration: Duration,
     pub bug: Option<Bug>,
     /// Runs instead of the clients and faults above.
     pub disaster: Option<Disaster>,
@@ -46,11 +46,11 @@ pub struct Outcome {
     pub steps: u64,
     pub virtual_ms: u64,
     /// What became of what was asked before the end.
-    pub asked: Counts,
+    pub requests: Counts,
     pub digest: String,
     pub elections: u64,
     /// Stories that were told to their point.
-    pub stories: u64,
+    pub scenarios: u64,
     pub splits: usize,
     pub aborts: usize,
 }
@@ -58,13 +58,13 @@ pub struct Outcome {
 impl Plan {
     /// The plan that a seed stands for: what kinds of faults, how many nodes and cores, which
     /// level.
-    pub fn of(seed: u64) -> Plan {
-        let mut dice = seed.wrapping_mul(0xD134_2543_DE82_EF95) ^ 0xA5A5;
+    pub fn from_seed(seed: u64) -> Plan {
+        let mut state = seed.wrapping_mul(0xD134_2543_DE82_EF95) ^ 0xA5A5;
         let mut below = |bound: u64| {
-            dice = dice
+            state = state
                 .wrapping_mul(6364136223846793005)
                 .wrapping_add(1442695040888963407);
-            (dice >> 33) % bound
+            (state >> 33) % bound
         };
         let (cores, dedicated) = [(1, false), (1, false), (3, false), (4, true)][below(4) as usize];
         let setup = Setup {
@@ -76,7 +76,7 @@ impl Plan {
             durability: ["high", "high", "low", "medium"][below(4) as usize],
             votes_unsynced: false,
             reads_by_lease: false,
-            is_full: seed % 3 == 0,
+            is_memory_full: seed % 3 == 0,
             has_witness: false,
             has_zones: false,
             is_eventual: false,
@@ -93,17 +93,17 @@ impl Plan {
             seed,
             setup,
             faults,
-            ambushes: Vec::new(),
+            split_faults: Vec::new(),
             has_readers: false,
             nemeses: 1,
-            length: Duration::from_secs(5),
+            duration: Duration::from_secs(5),
             bug: None,
             disaster: None,
         }
     }
 
     /// These faults and nothing else, on three nodes.
-    pub fn of_three(seed: u64, faults: &[Fault]) -> Plan {
+    pub fn three_nodes(seed: u64, faults: &[Fault]) -> Plan {
         Plan {
             seed,
             setup: Setup {
@@ -115,7 +115,7 @@ impl Plan {
                 durability: "high",
                 votes_unsynced: false,
                 reads_by_lease: false,
-                is_full: false,
+                is_memory_full: false,
                 has_witness: false,
                 has_zones: false,
                 is_eventual: false,
@@ -124,10 +124,10 @@ impl Plan {
                 checks_disks: true,
             },
             faults: faults.to_vec(),
-            ambushes: Vec::new(),
+            split_faults: Vec::new(),
             has_readers: false,
             nemeses: 1,
-            length: Duration::from_secs(8),
+            duration: Duration::from_secs(8),
             bug: None,
             disaster: None,
         }
@@ -156,33 +156,33 @@ impl Plan {
     fn run_here(&self) -> Result<Outcome, String> {
         let plan = self.clone();
         let slot = Rc::new(RefCell::new(None));
-        let kept = slot.clone();
-        let ended = sim::run(self.seed, async move {
-            sim::put_in(plan.bug);
+        let shared_slot = slot.clone();
+        let result = sim::run(self.seed, async move {
+            sim::plant_bug(plan.bug);
             let history = History::new();
-            *kept.borrow_mut() = Some(history.clone());
+            *shared_slot.borrow_mut() = Some(history.clone());
             match plan.disaster {
                 Some(disaster) => disaster.run(plan.setup, History::new()).await,
-                None => plan.act(history).await,
+                None => plan.simulate(history).await,
             }
         });
         let history = slot.take();
         // What the histories say comes first: it says more.
-        let check = match ended.is_err() && self.setup.is_partitioned() {
-            true => check::piped,
+        let check = match result.is_err() && self.setup.is_partitioned() {
+            true => check::pipelined,
             false => check::all,
         };
-        match (history.map(|history| check(&history)), ended) {
-            (Some(Err(why)), Err(other)) => Err(format!(
-                "{why}
+        match (history.map(|history| check(&history)), result) {
+            (Some(Err(reason)), Err(other)) => Err(format!(
+                "{reason}
 and: {other}"
             )),
-            (Some(Err(why)), Ok(_)) => Err(why),
-            (_, ended) => ended,
+            (Some(Err(reason)), Ok(_)) => Err(reason),
+            (_, result) => result,
         }
     }
 
-    async fn act(self, history: Rc<History>) -> Result<Outcome, String> {
+    async fn simulate(self, history: Rc<History>) -> Result<Outcome, String> {
         let cluster = Cluster::new(self.setup.clone());
         durability::watch(&cluster);
         let stop = Rc::new(Cell::new(false));
@@ -190,21 +190,21 @@ and: {other}"
             cluster.start(machine);
         }
         let shared = (cluster.clone(), history.clone(), stop.clone());
-        let worker = move |home, name| Worker {
+        let worker = move |home, id| Worker {
             cluster: shared.0.clone(),
             history: shared.1.clone(),
             home,
             stop: shared.2.clone(),
-            name,
+            id,
         };
         let clients = Rc::new(Cell::new(0));
         let writers = match self.setup.is_partitioned() {
             true => 1,
             false => 2,
         };
-        for name in 1..=(writers + u64::from(self.has_readers)) * self.setup.nodes {
-            let is_reader = name > writers * self.setup.nodes;
-            let worker = worker(1 + name % self.setup.nodes, name);
+        for id in 1..=(writers + u64::from(self.has_readers)) * self.setup.nodes {
+            let is_reader = id > writers * self.setup.nodes;
+            let worker = worker(1 + id % self.setup.nodes, id);
             let clients = clients.clone();
             clients.set(clients.get() + 1);
             rt::spawn(async move {
@@ -215,54 +215,57 @@ and: {other}"
                 clients.set(clients.get() - 1);
             });
         }
-        let bystanders = Bystanders::new(worker(1, 0));
+        let global_clients = GlobalClients::new(worker(1, 0));
         if self.setup.is_partitioned() {
             let worker = worker.clone();
             let splitter = Splitter {
                 cluster: cluster.clone(),
-                ambushes: self.ambushes.clone(),
+                faults: self.split_faults.clone(),
                 stop: stop.clone(),
                 clients: clients.clone(),
                 worker: Box::new(move |home| worker(home, 0)),
-                bystanders: bystanders.clone(),
+                global_clients: global_clients.clone(),
             };
-            Rc::new(splitter).begin();
+            Rc::new(splitter).start();
         }
         // A cluster has to be there before it can be broken. Its division into groups is not spared.
-        let calm_ms = if self.setup.groups > 1 { 400 } else { 1500 };
-        rt::sleep(Duration::from_millis(calm_ms)).await;
+        let warmup_ms = if self.setup.groups > 1 { 400 } else { 1500 };
+        rt::sleep(Duration::from_millis(warmup_ms)).await;
         let watched = async {
-            let begun = Instant::now();
-            while begun.elapsed() < self.length && cluster.alarm.borrow().is_none() {
+            let started = Instant::now();
+            while started.elapsed() < self.duration && cluster.alarm.borrow().is_none() {
                 rt::sleep(Duration::from_millis(50)).await;
-                cluster.machines.iter().for_each(|one| cluster.look(one));
+                cluster
+                    .machines
+                    .iter()
+                    .for_each(|one| cluster.check_invariants(one));
             }
             stop.set(true);
         };
         let reader = |home| worker(home, 1000 + history.unique());
-        let rage = |_| nemesis::rage(&cluster, &self.faults, &stop, &reader);
+        let run_nemesis = |_| nemesis::inject_faults(&cluster, &self.faults, &stop, &reader);
         // Nothing is healed before the last fault has come to its end.
-        let (stories, ()) = join(join_all((0..self.nemeses).map(rage)), watched).await;
-        let settled = ending::settle(&cluster, &clients).await;
-        let (asked, generations) = (history.counts.get(), history.generations());
+        let (scenarios, ()) = join(join_all((0..self.nemeses).map(run_nemesis)), watched).await;
+        let converged = convergence::converge(&cluster, &clients).await;
+        let (requests, generations) = (history.counts.get(), history.generations());
         let last = |number| worker(number, 500 + number);
-        ending::serve(&cluster, last, generations, settled.map(drop)).await?;
+        convergence::check_service(&cluster, last, generations, converged.map(drop)).await?;
         if self.setup.is_partitioned() {
-            bystanders.check().await?;
+            global_clients.check().await?;
         }
         // What was written just now is everywhere, too.
-        let digest = ending::settle(&cluster, &clients).await?;
+        let digest = convergence::converge(&cluster, &clients).await?;
         let terms = cluster.machines.iter().filter_map(|one| one.running());
         Ok(Outcome {
             steps: sim::steps(),
             virtual_ms: History::now() / 1_000_000,
-            asked,
+            requests,
             digest,
             elections: terms
-                .map(|one| shown_term(one.state().term))
+                .map(|one| display_term(one.state().term))
                 .max()
                 .unwrap_or(0),
-            stories: stories.iter().sum(),
+            scenarios: scenarios.iter().sum(),
             splits: cluster.entries.splits.completed().len(),
             aborts: cluster
                 .machines

@@ -9,7 +9,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::nemesis::{ALL, Fault, OUTAGES, STORIES};
+use crate::nemesis::{ALL, Fault, OUTAGES, SCENARIOS};
 use crate::record::Counts;
 use crate::run::{Outcome, Plan};
 use crate::{disasters, splits, swarm};
@@ -32,29 +32,29 @@ const ACKNOWLEDGED_PERCENT: u64 = 95;
 const SEED_ACKNOWLEDGED_PERCENT: u64 = 75;
 const SEED_ACKNOWLEDGED_MIN: u64 = 50;
 
-fn say(plan: &Plan) -> String {
+fn describe(plan: &Plan) -> String {
     let (seed, setup) = (plan.seed, &plan.setup);
     format!(
         "seed {seed}: {setup:?}, {:?}, {:?}, {:?}",
-        plan.faults, plan.ambushes, plan.disaster
+        plan.faults, plan.split_faults, plan.disaster
     )
 }
 
 fn plan(seed: u64) -> Plan {
-    narrowed(Plan::of(seed))
+    with_env_overrides(Plan::from_seed(seed))
 }
 
 /// The plan of a seed, narrowed as the environment asks: `QUORATE_SIM_FAULTS=Crash,Kill`,
 /// `QUORATE_SIM_DURABILITY=low`, `QUORATE_SIM_LEASE=1`. Stories are told of three nodes.
-pub fn narrowed(mut plan: Plan) -> Plan {
+pub fn with_env_overrides(mut plan: Plan) -> Plan {
     if let Ok(names) = std::env::var("QUORATE_SIM_FAULTS") {
         let fault = |name: &str| {
-            let mut all = ALL.iter().chain(OUTAGES).chain(STORIES);
+            let mut all = ALL.iter().chain(OUTAGES).chain(SCENARIOS);
             let found = all.find(|fault| name == format!("{fault:?}"));
             *found.unwrap_or_else(|| panic!("no fault is named `{name}`"))
         };
         plan.faults = names.split(',').map(fault).collect();
-        if plan.faults.iter().any(|fault| STORIES.contains(fault)) {
+        if plan.faults.iter().any(|fault| SCENARIOS.contains(fault)) {
             plan.setup.nodes = 3;
         }
     }
@@ -63,18 +63,24 @@ pub fn narrowed(mut plan: Plan) -> Plan {
         let found = levels.into_iter().find(|one| *one == level);
         plan.setup.durability = found.expect("a level");
     }
-    plan.setup.reads_by_lease |= number("QUORATE_SIM_LEASE", 0) > 0;
+    plan.setup.reads_by_lease |= env_number("QUORATE_SIM_LEASE", 0) > 0;
     plan
 }
 
 /// Runs seeds on all cores of this machine: each has to hold, and all together have to be served, but
 /// where they are too few to say so or the faults are chosen.
 fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
-    let (held, asked) = run_all(seeds, steps_max, plan, serves_under_faults);
-    let speaks = held >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
-    let serve = asked.has_acknowledged(ACKNOWLEDGED_PERCENT);
-    assert!(serve || !speaks, "too few acknowledged: {asked:?}");
-    assert!(asked.evicted > 0 || !speaks, "nothing made room: {asked:?}");
+    let (passed, requests) = run_all(seeds, steps_max, plan, serves_under_faults);
+    let is_significant = passed >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
+    let is_available = requests.has_acknowledged(ACKNOWLEDGED_PERCENT);
+    assert!(
+        is_available || !is_significant,
+        "too few acknowledged: {requests:?}"
+    );
+    assert!(
+        requests.evicted > 0 || !is_significant,
+        "nothing made room: {requests:?}"
+    );
 }
 
 /// Runs seeds on all cores; each has to hold and to pass `judge`. Returns their number and their requests.
@@ -85,8 +91,8 @@ pub fn run_all(
     judge: fn(Outcome) -> Result<Outcome, String>,
 ) -> (u64, Counts) {
     let (next, steps) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
-    let asked = Mutex::new(Counts::default());
-    let (held, failures) = (AtomicU64::new(0), AtomicU64::new(0));
+    let requests = Mutex::new(Counts::default());
+    let (passed, failures) = (AtomicU64::new(0), AtomicU64::new(0));
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -100,14 +106,14 @@ pub fn run_all(
                     match plan.run().and_then(judge) {
                         Ok(outcome) => {
                             steps.fetch_add(outcome.steps, Ordering::Relaxed);
-                            asked.lock().unwrap().add(outcome.asked);
-                            held.fetch_add(1, Ordering::Relaxed);
+                            requests.lock().unwrap().add(outcome.requests);
+                            passed.fetch_add(1, Ordering::Relaxed);
                             if std::env::var_os("QUORATE_SIM_SHOW").is_some() {
-                                eprintln!("{}: {outcome:?}", say(&plan));
+                                eprintln!("{}: {outcome:?}", describe(&plan));
                             }
                         }
-                        Err(why) => {
-                            eprintln!("{}: {why}", say(&plan));
+                        Err(reason) => {
+                            eprintln!("{}: {reason}", describe(&plan));
                             failures.fetch_add(1, Ordering::Relaxed);
                         }
                     }
@@ -115,51 +121,51 @@ pub fn run_all(
             });
         }
     });
-    let (asked, failures) = (asked.into_inner().unwrap(), failures.into_inner());
-    let (held, steps) = (held.into_inner(), steps.into_inner());
-    eprintln!("{held} seeds, {steps} steps, {asked:?}");
+    let (requests, failures) = (requests.into_inner().unwrap(), failures.into_inner());
+    let (passed, steps) = (passed.into_inner(), steps.into_inner());
+    eprintln!("{passed} seeds, {steps} steps, {requests:?}");
     assert_eq!(failures, 0, "so many seeds failed");
-    (held, asked)
+    (passed, requests)
 }
 
 /// Faults make requests wait; they are no reason to refuse most of them.
 fn serves_under_faults(outcome: Outcome) -> Result<Outcome, String> {
-    let asked = outcome.asked;
-    let serves = asked.has_acknowledged(SEED_ACKNOWLEDGED_PERCENT)
-        && asked.acknowledged >= SEED_ACKNOWLEDGED_MIN;
-    match serves {
+    let requests = outcome.requests;
+    let is_available = requests.has_acknowledged(SEED_ACKNOWLEDGED_PERCENT)
+        && requests.acknowledged >= SEED_ACKNOWLEDGED_MIN;
+    match is_available {
         true => Ok(outcome),
         false => Err(format!("too few acknowledged: {outcome:?}")),
     }
 }
 
-pub fn number(name: &str, usual: u64) -> u64 {
+pub fn env_number(name: &str, default: u64) -> u64 {
     let text = std::env::var(name).ok();
-    text.map_or(usual, |text| text.parse().expect(name))
+    text.map_or(default, |text| text.parse().expect(name))
 }
 
 #[test]
-fn seeds_hold() {
-    run_seeds(0..number("QUORATE_SIM_SEEDS", SEEDS), u64::MAX, plan);
+fn seeds_pass() {
+    run_seeds(0..env_number("QUORATE_SIM_SEEDS", SEEDS), u64::MAX, plan);
 }
 
 /// Leaders that answer reads without asking anybody. Every wall clock may jump; the clocks that
 /// leases are on run at one pace.
 #[test]
-fn seeds_hold_with_leases() {
+fn seeds_pass_with_leases() {
     let by_lease = |seed| {
         let mut plan = plan(seed);
         plan.setup.reads_by_lease = true;
         plan
     };
-    let seeds = 0..number("QUORATE_SIM_SEEDS", LEASE_SEEDS);
+    let seeds = 0..env_number("QUORATE_SIM_SEEDS", LEASE_SEEDS);
     run_seeds(seeds, u64::MAX, by_lease);
 }
 
 /// Two nodes with data, or four, and a witness; every other seed has two zones instead.
 #[test]
-fn seeds_hold_with_a_witness_or_zones() {
-    let beside = |seed| {
+fn seeds_pass_with_a_witness_or_zones() {
+    let with_topology = |seed| {
         let mut plan = plan(seed);
         plan.setup.has_witness = seed % 2 == 0;
         plan.setup.has_zones = seed % 2 == 1;
@@ -168,24 +174,24 @@ fn seeds_hold_with_a_witness_or_zones() {
         }
         plan
     };
-    let seeds = 0..number("QUORATE_SIM_SEEDS", WITNESS_SEEDS);
-    run_seeds(seeds, u64::MAX, beside);
+    let seeds = 0..env_number("QUORATE_SIM_SEEDS", WITNESS_SEEDS);
+    run_seeds(seeds, u64::MAX, with_topology);
 }
 
 /// Runs a plan that has to tell its story, and to hold.
-pub fn expect_told(plan: &Plan) {
+pub fn expect_scenario_passes(plan: &Plan) {
     let outcome = plan.run();
-    let told = outcome.as_ref().is_ok_and(|outcome| outcome.stories > 0);
-    assert!(told, "{}: {outcome:?}", say(plan));
+    let completed = outcome.as_ref().is_ok_and(|outcome| outcome.scenarios > 0);
+    assert!(completed, "{}: {outcome:?}", describe(plan));
 }
 
 /// A leader that has been replaced takes no old answer for one to a round of reads.
 #[test]
-fn a_late_answer_confirms_no_read() {
+fn a_late_response_confirms_no_read() {
     for (seed, reads_by_lease) in [(5, false), (6, false), (13, false), (0, true), (15, true)] {
-        let mut plan = Plan::of_three(seed, &[Fault::LateAnswer]);
+        let mut plan = Plan::three_nodes(seed, &[Fault::LateAnswer]);
         plan.setup.reads_by_lease = reads_by_lease;
-        expect_told(&plan);
+        expect_scenario_passes(&plan);
     }
 }
 
@@ -193,9 +199,9 @@ fn a_late_answer_confirms_no_read() {
 #[test]
 fn a_lost_tail_is_not_forgotten_by_a_second_restart() {
     for seed in 0..20 {
-        let mut plan = Plan::of_three(seed, &[Fault::ForgottenTail]);
+        let mut plan = Plan::three_nodes(seed, &[Fault::ForgottenTail]);
         plan.setup.durability = "low";
-        expect_told(&plan);
+        expect_scenario_passes(&plan);
     }
 }
 
@@ -203,10 +209,10 @@ fn a_lost_tail_is_not_forgotten_by_a_second_restart() {
 #[test]
 fn a_majority_elects_a_leader_after_any_reboot_at_high() {
     for seed in 0..6 {
-        let mut plan = Plan::of_three(seed, &[Fault::PowerLoss]);
-        plan.setup.is_full = seed % 2 == 0;
-        plan.length = Duration::from_secs(5);
-        expect_told(&plan);
+        let mut plan = Plan::three_nodes(seed, &[Fault::PowerLoss]);
+        plan.setup.is_memory_full = seed % 2 == 0;
+        plan.duration = Duration::from_secs(5);
+        expect_scenario_passes(&plan);
     }
 }
 
@@ -214,11 +220,11 @@ fn a_majority_elects_a_leader_after_any_reboot_at_high() {
 #[test]
 fn a_majority_lost_for_good_is_recovered() {
     let recovered = |(seed, nodes, durability)| {
-        let mut plan = Plan::of_three(seed, &[Fault::LostMajority]);
+        let mut plan = Plan::three_nodes(seed, &[Fault::LostMajority]);
         plan.setup.nodes = nodes;
         plan.setup.durability = durability;
-        plan.length = Duration::from_secs(7);
-        expect_told(&plan);
+        plan.duration = Duration::from_secs(7);
+        expect_scenario_passes(&plan);
     };
     let cases = [
         (0, 3, "high"),
@@ -234,18 +240,18 @@ fn a_majority_lost_for_good_is_recovered() {
 }
 
 #[test]
-fn a_seed_is_the_same_run_each_time() {
-    let plans = (1..=3).flat_map(|seed| [Plan::of(seed), swarm::plan(seed)]);
+fn a_seed_runs_deterministically() {
+    let plans = (1..=3).flat_map(|seed| [Plan::from_seed(seed), swarm::plan(seed)]);
     for plan in plans.chain([splits::plan(1)]) {
-        assert_eq!(plan.run(), plan.run(), "{}", say(&plan));
+        assert_eq!(plan.run(), plan.run(), "{}", describe(&plan));
     }
 }
 
 #[test]
 #[ignore = "takes as long as it is told: QUORATE_SIM_STEPS, QUORATE_SIM_SEED"]
 fn at_length() {
-    let first = number("QUORATE_SIM_SEED", 1_000_000);
-    let steps_max = number("QUORATE_SIM_STEPS", 20_000_000);
+    let first = env_number("QUORATE_SIM_SEED", 1_000_000);
+    let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_seeds(first..u64::MAX, steps_max, plan);
 }
 
@@ -261,14 +267,14 @@ fn one_seed() {
             .with(lines.with_filter(filter))
             .init();
     }
-    let seed = number("QUORATE_SIM_SEED", 0);
-    let plan = match number("QUORATE_SIM_SWARM", 0) {
-        0 if number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),
-        0 if number("QUORATE_SIM_DISASTERS", 0) > 0 => disasters::plan(seed),
+    let seed = env_number("QUORATE_SIM_SEED", 0);
+    let plan = match env_number("QUORATE_SIM_SWARM", 0) {
+        0 if env_number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),
+        0 if env_number("QUORATE_SIM_DISASTERS", 0) > 0 => disasters::plan(seed),
         0 => plan(seed),
         _ => swarm::plan(seed),
     };
-    eprintln!("{}", say(&plan));
-    let outcome = plan.run().unwrap_or_else(|why| panic!("{why}"));
+    eprintln!("{}", describe(&plan));
+    let outcome = plan.run().unwrap_or_else(|reason| panic!("{reason}"));
     eprintln!("{outcome:?}");
 }

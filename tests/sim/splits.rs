@@ -7,8 +7,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::run::Plan;
-use crate::seeds::{number, run_all};
-use crate::splitting::{AMBUSHES, Ambush};
+use crate::seeds::{env_number, run_all};
+use crate::splitting::{SPLIT_FAULTS, SplitFault};
 use crate::swarm;
 
 /// Seeds that every change runs.
@@ -31,52 +31,52 @@ const SHAPES: &[(u64, &[usize])] = &[
 
 /// The plan that `seed` stands for.
 pub fn plan(seed: u64) -> Plan {
-    let (mut plan, mut dice) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
+    let (mut plan, mut rng) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
     let setup = &mut plan.setup;
     (setup.groups, setup.splits) = SHAPES[seed as usize % SHAPES.len()];
     if setup.groups > 1 {
         (setup.nodes, setup.has_witness) = (3 * setup.groups, false);
     }
     setup.nodes += 3 * setup.splits.len() as u64;
-    let ambush = |_| AMBUSHES[dice.random_range(0..AMBUSHES.len())];
-    plan.ambushes = (0..1 + seed % 3).map(ambush).collect();
-    plan.length = Duration::from_secs(4 + 2 * setup.splits.len() as u64);
+    let fault = |_| SPLIT_FAULTS[rng.random_range(0..SPLIT_FAULTS.len())];
+    plan.split_faults = (0..1 + seed % 3).map(fault).collect();
+    plan.duration = Duration::from_secs(4 + 2 * setup.splits.len() as u64);
     plan
 }
 
 #[test]
-fn split_seeds_hold() {
-    let seeds = number("QUORATE_SIM_SEEDS", SEEDS);
-    let (_, asked) = run_all(0..seeds, u64::MAX, plan, Ok);
+fn split_seeds_pass() {
+    let seeds = env_number("QUORATE_SIM_SEEDS", SEEDS);
+    let (_, requests) = run_all(0..seeds, u64::MAX, plan, Ok);
     assert!(
-        asked.acknowledged > 300 * seeds,
-        "too little load: {asked:?}"
+        requests.acknowledged > 300 * seeds,
+        "too little load: {requests:?}"
     );
 }
 
 #[test]
 #[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
 fn splits_at_length() {
-    let first = number("QUORATE_SIM_SEED", 1_000_000);
-    let steps_max = number("QUORATE_SIM_STEPS", 20_000_000);
+    let first = env_number("QUORATE_SIM_SEED", 1_000_000);
+    let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_all(first..u64::MAX, steps_max, plan, Ok);
 }
 
-/// One split of three nodes, with no faults but `ambushes`.
-fn one_split(seed: u64, ambushes: &[Ambush]) -> Plan {
-    let mut plan = Plan::of_three(seed, &[]);
+/// One split of three nodes, with no faults but `split_faults`.
+fn one_split(seed: u64, split_faults: &[SplitFault]) -> Plan {
+    let mut plan = Plan::three_nodes(seed, &[]);
     (plan.setup.nodes, plan.setup.splits) = (6, &[0]);
-    (plan.nemeses, plan.length) = (0, Duration::from_secs(3));
-    plan.ambushes = ambushes.to_vec();
+    (plan.nemeses, plan.duration) = (0, Duration::from_secs(3));
+    plan.split_faults = split_faults.to_vec();
     plan
 }
 
 /// Without faults, a split costs no request an error, except for the `MOVED` of blocking commands.
 #[test]
-fn a_split_alone_leaves_no_request_uncertain() {
+fn a_fault_free_split_leaves_no_request_uncertain() {
     for seed in 0..3 {
         let outcome = one_split(seed, &[]).run().unwrap();
-        assert_eq!(outcome.asked.uncertain, 0, "seed {seed}: {outcome:?}");
+        assert_eq!(outcome.requests.uncertain, 0, "seed {seed}: {outcome:?}");
     }
 }
 
@@ -85,11 +85,11 @@ fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
     let found = (0..BUG_SEEDS).find_map(|seed| {
         let mut plan = plan(seed);
         (plan.bug, plan.setup.checks_disks) = (Some(bug), false);
-        let why = plan.run().err().filter(|why| why.contains(symptom))?;
-        Some((seed, why))
+        let reason = plan.run().err().filter(|reason| reason.contains(symptom))?;
+        Some((seed, reason))
     });
-    let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {BUG_SEEDS} seeds"));
-    let first = why.lines().next().unwrap_or_default();
+    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {BUG_SEEDS} seeds"));
+    let first = reason.lines().next().unwrap_or_default();
     eprintln!("{bug:?}: found by seed {seed}: {first}");
     let outcome = plan(seed).run();
     assert!(outcome.is_ok(), "without the bug: {outcome:?}");
@@ -99,7 +99,7 @@ fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
 fn finds_a_group_that_serves_before_its_split_is_committed() {
     // Only a bootstrap's split is final at once: any other new group waits for the old one's decision.
     let plan = |seed| {
-        let mut plan = one_split(seed, &[Ambush::Minority]);
+        let mut plan = one_split(seed, &[SplitFault::Minority]);
         (plan.setup.groups, plan.setup.splits) = (2, &[]);
         plan
     };
@@ -112,7 +112,7 @@ fn finds_a_group_that_serves_before_its_split_is_committed() {
 
 #[test]
 fn finds_a_group_that_serves_after_its_split_was_aborted() {
-    let plan = |seed| one_split(seed, &[Ambush::Abort]);
+    let plan = |seed| one_split(seed, &[SplitFault::Abort]);
     expect_found(
         Bug::OwnWithoutDecision,
         plan,
@@ -121,10 +121,10 @@ fn finds_a_group_that_serves_after_its_split_was_aborted() {
 }
 
 #[test]
-fn an_aborted_split_is_repeated() {
-    for ambush in [Ambush::Abort, Ambush::Abandon] {
-        let mut outcomes = (0..BUG_SEEDS).map(|seed| one_split(seed, &[ambush]).run().unwrap());
-        assert!(outcomes.any(|outcome| outcome.aborts > 0), "{ambush:?}");
+fn an_aborted_split_is_retried() {
+    for fault in [SplitFault::Abort, SplitFault::Abandon] {
+        let mut outcomes = (0..BUG_SEEDS).map(|seed| one_split(seed, &[fault]).run().unwrap());
+        assert!(outcomes.any(|outcome| outcome.aborts > 0), "{fault:?}");
     }
 }
 

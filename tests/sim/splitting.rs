@@ -9,20 +9,20 @@ use futures::channel::{mpsc, oneshot};
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 
-use crate::bystanders::Bystanders;
 use crate::cluster::{Cluster, Machine, address};
-use crate::nemesis::{self, come_back, cut, heal, on_node, pause};
+use crate::global_clients::GlobalClients;
+use crate::nemesis::{self, cut, heal, on_node, pause, restart_later};
 use crate::outages::later;
-use crate::ownership::{Moment, Stage};
+use crate::ownership::{SplitEvent, Stage};
 use crate::workload::Worker;
 
 /// A fault at some moment of a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ambush {
+pub enum SplitFault {
     Kill,
     Crash,
     /// The victims hear nobody, or nobody hears them, or both.
-    Cut,
+    Partition,
     Stall(Device),
     Pause,
     Checkpoint,
@@ -39,50 +39,50 @@ pub enum Ambush {
     Remove,
 }
 
-pub const AMBUSHES: &[Ambush] = &[
-    Ambush::Kill,
-    Ambush::Crash,
-    Ambush::Cut,
-    Ambush::Stall(Device::Log),
-    Ambush::Stall(Device::Votes),
-    Ambush::Pause,
-    Ambush::Checkpoint,
-    Ambush::Transfer,
-    Ambush::Wipe,
-    Ambush::Minority,
-    Ambush::Abort,
-    Ambush::Abort,
-    Ambush::Abandon,
-    Ambush::Remove,
+pub const SPLIT_FAULTS: &[SplitFault] = &[
+    SplitFault::Kill,
+    SplitFault::Crash,
+    SplitFault::Partition,
+    SplitFault::Stall(Device::Log),
+    SplitFault::Stall(Device::Votes),
+    SplitFault::Pause,
+    SplitFault::Checkpoint,
+    SplitFault::Transfer,
+    SplitFault::Wipe,
+    SplitFault::Minority,
+    SplitFault::Abort,
+    SplitFault::Abort,
+    SplitFault::Abandon,
+    SplitFault::Remove,
 ];
 
 /// What the tasks of this module share.
 pub struct Splitter {
     pub cluster: Rc<Cluster>,
-    pub ambushes: Vec<Ambush>,
+    pub faults: Vec<SplitFault>,
     pub stop: Rc<Cell<bool>>,
     /// Counts the tasks that the end of a run waits for.
     pub clients: Rc<Cell<u64>>,
     /// Makes a client of a machine.
     pub worker: Box<dyn Fn(u64) -> Worker>,
-    pub bystanders: Rc<Bystanders>,
+    pub global_clients: Rc<GlobalClients>,
 }
 
 impl Splitter {
     /// Starts an operator for each split, the ambushes, the bystanders, and a pipelining client on each machine.
-    pub fn begin(self: Rc<Self>) {
+    pub fn start(self: Rc<Self>) {
         for cohort in 1..=self.cluster.setup.splits.len() {
             self.spawn(self.clone().operate(cohort));
         }
         for machine in self.cluster.with_data() {
-            self.pipe(machine.number, u64::MAX, 800);
+            self.spawn_pipelines(machine.number, u64::MAX, 800);
         }
-        self.spawn(self.bystanders.clone().act());
-        let (listener, mut moments) = mpsc::unbounded();
+        self.spawn(self.global_clients.clone().run());
+        let (listener, mut events) = mpsc::unbounded();
         self.cluster.entries.splits.listener.replace(Some(listener));
         rt::spawn(async move {
-            while let Some(moment) = moments.next().await.filter(|_| !self.stop.get()) {
-                self.spawn(self.clone().ambush(moment));
+            while let Some(event) = events.next().await.filter(|_| !self.stop.get()) {
+                self.spawn(self.clone().maybe_inject_fault(event));
             }
         });
     }
@@ -96,8 +96,8 @@ impl Splitter {
         });
     }
 
-    fn pipe(&self, machine: u64, count: u64, think_ms: u64) {
-        self.spawn(Rc::new((self.worker)(machine)).pipe(count, think_ms));
+    fn spawn_pipelines(&self, machine: u64, count: u64, think_ms: u64) {
+        self.spawn(Rc::new((self.worker)(machine)).run_pipelines(count, think_ms));
     }
 
     /// Starts the machines of `cohort` once their group exists, and asks for their split until they have their slots.
@@ -113,7 +113,7 @@ impl Splitter {
         pause(0, 1000).await;
         for machine in &leaving {
             machine.is_spare.set(false);
-            come_back(cluster, machine, 300);
+            restart_later(cluster, machine, 300);
         }
         pause(300, 1800).await;
         let addresses: Vec<String> = leaving.iter().map(|one| address(one.number)).collect();
@@ -128,22 +128,22 @@ impl Splitter {
                 let slot = u64::from(slots.start) + quarter + sim::below(2 * quarter);
                 change += &format!(" SLOT {slot}");
             }
-            let asked = [&staying, &leaving][usize::from(sim::below(4) == 0)];
-            let asked = &asked[sim::below(asked.len() as u64) as usize];
-            for machine in leaving.iter().chain([asked]) {
-                self.pipe(machine.number, 12, 6);
+            let target = [&staying, &leaving][usize::from(sim::below(4) == 0)];
+            let target = &target[sim::below(target.len() as u64) as usize];
+            for machine in leaving.iter().chain([target]) {
+                self.spawn_pipelines(machine.number, 12, 6);
             }
-            let (told, outcome) = oneshot::channel();
-            on_node(asked, |running| async move {
-                drop(told.send(running.change(&format!("{change} FORCE")).await));
+            let (sender, outcome) = oneshot::channel();
+            on_node(target, |running| async move {
+                drop(sender.send(running.change(&format!("{change} FORCE")).await));
             });
             match outcome.await {
                 Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
                     cluster
                         .alarm("ownership: RAFT SPLIT answered OK before it gave the slots".into());
                 }
-                Ok(Err(why)) if why.contains("differs") || why.contains("diverged") => {
-                    cluster.alarm(why);
+                Ok(Err(reason)) if reason.contains("differs") || reason.contains("diverged") => {
+                    cluster.alarm(reason);
                 }
                 outcome => tracing::info!("the split of cohort {cohort}: {outcome:?}"),
             }
@@ -151,20 +151,20 @@ impl Splitter {
         }
     }
 
-    async fn ambush(self: Rc<Self>, (stage, at, split): Moment) {
+    async fn maybe_inject_fault(self: Rc<Self>, (stage, at, split): SplitEvent) {
         let cluster = &self.cluster;
         if stage != Stage::Released {
             for machine in &split.leaving {
-                self.pipe(*machine, 6, 4);
+                self.spawn_pipelines(*machine, 6, 4);
             }
         }
-        let ambush = self
-            .ambushes
-            .get(sim::below(self.ambushes.len() as u64) as usize);
-        let Some(ambush) = ambush.copied().filter(|_| sim::below(2) == 0) else {
+        let fault = self
+            .faults
+            .get(sim::below(self.faults.len() as u64) as usize);
+        let Some(fault) = fault.copied().filter(|_| sim::below(2) == 0) else {
             return;
         };
-        if ambush != Ambush::Minority && sim::below(3) > 0 {
+        if fault != SplitFault::Minority && sim::below(3) > 0 {
             let us_max = [500, 3000, 20_000][sim::below(3) as usize];
             rt::sleep(std::time::Duration::from_micros(sim::below(us_max))).await;
         }
@@ -180,11 +180,11 @@ impl Splitter {
             .checked_sub(1)
             .map_or(0, |at| cluster.setup.splits[at]);
         let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
-        let is_victim = |machine: &&Rc<Machine>| match (ambush, kind) {
-            (Ambush::Minority, _) => machine.number != at && !leaves(machine),
-            (Ambush::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
-            (Ambush::Abandon, _) => leaves(machine),
-            (Ambush::Wipe | Ambush::Remove, _) | (_, 0) => machine.number == one,
+        let is_victim = |machine: &&Rc<Machine>| match (fault, kind) {
+            (SplitFault::Minority, _) => machine.number != at && !leaves(machine),
+            (SplitFault::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
+            (SplitFault::Abandon, _) => leaves(machine),
+            (SplitFault::Wipe | SplitFault::Remove, _) | (_, 0) => machine.number == one,
             (_, 1) => leaves(machine) && machine.number != one,
             (_, 2) => leaves(machine),
             (_, 3) => machine.number == at,
@@ -193,9 +193,9 @@ impl Splitter {
         };
         let victims: Vec<&Rc<Machine>> = cluster.machines.iter().filter(is_victim).collect();
         let numbers: Vec<u64> = victims.iter().map(|one| one.number).collect();
-        tracing::info!("ambush: {ambush:?} of {numbers:?}, {stage:?} on {at}: {split:?}");
+        tracing::info!("ambush: {fault:?} of {numbers:?}, {stage:?} on {at}: {split:?}");
         for victim in victims {
-            strike(cluster, ambush, victim, at);
+            inject(cluster, fault, victim, at);
         }
     }
 }
@@ -209,14 +209,14 @@ async fn start_over(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
         machine.joins.set(false);
         machine.group.set(0);
         machine.aborts_seen.set(splits.aborts(machine.number));
-        splits.forget_fork(machine.number);
-        come_back(cluster, machine, 300);
+        splits.clear_fork(machine.number);
+        restart_later(cluster, machine, 300);
     }
     pause(300, 1000).await;
 }
 
 /// `at` is the machine on which the split has moved on.
-fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) {
+fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u64) {
     let (number, Some(process)) = (victim.number, victim.process()) else {
         return;
     };
@@ -224,31 +224,31 @@ fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) 
         links.iter().for_each(|(from, to)| cut(*from, *to));
         later(move || links.iter().for_each(|(from, to)| heal(*from, *to)));
     };
-    match ambush {
-        Ambush::Kill => cluster.kill(victim),
-        Ambush::Crash if nemesis::may_crash(cluster, victim) => cluster.crash(victim),
-        Ambush::Wipe if may_wipe(cluster, victim) => cluster.wipe(victim),
-        Ambush::Crash | Ambush::Wipe => {}
-        Ambush::Cut => {
+    match fault {
+        SplitFault::Kill => cluster.kill(victim),
+        SplitFault::Crash if nemesis::may_crash(cluster, victim) => cluster.crash(victim),
+        SplitFault::Wipe if may_wipe(cluster, victim) => cluster.wipe(victim),
+        SplitFault::Crash | SplitFault::Wipe => {}
+        SplitFault::Partition => {
             let others = (1..=cluster.setup.nodes).filter(|other| *other != number);
-            let ways = [0..1, 1..2, 0..2][sim::below(3) as usize].clone();
-            let links = |other| [(number, other), (other, number)][ways.clone()].to_vec();
+            let directions = [0..1, 1..2, 0..2][sim::below(3) as usize].clone();
+            let links = |other| [(number, other), (other, number)][directions.clone()].to_vec();
             cut_for_a_while(others.flat_map(links).collect());
         }
-        Ambush::Minority => cut_for_a_while(vec![(at, number), (number, at)]),
-        Ambush::Stall(device) => {
+        SplitFault::Minority => cut_for_a_while(vec![(at, number), (number, at)]),
+        SplitFault::Stall(device) => {
             device.set(number, Health::Stalled);
             later(move || device.set(number, Health::Healthy));
         }
-        Ambush::Pause => {
+        SplitFault::Pause => {
             victim.pauses.update(|count| count + 1);
             sim::suspend(process);
             later(move || sim::resume(process));
         }
-        Ambush::Abort => on_node(victim, |running| async move {
+        SplitFault::Abort => on_node(victim, |running| async move {
             drop(running.change("SPLIT ABORT").await);
         }),
-        Ambush::Abandon => {
+        SplitFault::Abandon => {
             cluster.kill(victim);
             // Nothing else starts it meanwhile, not even the end of the run.
             victim.is_spare.set(true);
@@ -256,11 +256,11 @@ fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) 
             return rt::spawn(async move {
                 pause(9000, 12_000).await;
                 victim.is_spare.set(false);
-                come_back(&cluster, &victim, 100);
+                restart_later(&cluster, &victim, 100);
             });
         }
         // Only while the leader has it marked: otherwise the removal is an ordinary one, and succeeds.
-        Ambush::Remove => {
+        SplitFault::Remove => {
             let (cluster, id) = (cluster.clone(), victim.node_id());
             on_node(&cluster.machine(at).clone(), move |running| async move {
                 let state = running.state();
@@ -276,21 +276,24 @@ fn strike(cluster: &Rc<Cluster>, ambush: Ambush, victim: &Rc<Machine>, at: u64) 
                 }
             });
         }
-        Ambush::Checkpoint => on_node(victim, |running| async move {
+        SplitFault::Checkpoint => on_node(victim, |running| async move {
             drop(running.checkpoint().await);
         }),
-        Ambush::Transfer => on_node(victim, |running| async move {
+        SplitFault::Transfer => on_node(victim, |running| async move {
             drop(running.transfer().await);
         }),
     }
     if !victim.is_up() {
-        come_back(cluster, victim, 1500);
+        restart_later(cluster, victim, 1500);
     }
 }
 
 /// One learner of a cohort may lose its disk, as long as it has promised nothing to the new group.
 fn may_wipe(cluster: &Cluster, victim: &Machine) -> bool {
-    let is_first = cluster.fellows(victim).iter().all(|one| !one.joins.get());
+    let is_first = cluster
+        .group_voters(victim)
+        .iter()
+        .all(|one| !one.joins.get());
     cluster.setup.is_durable() && is_first && cluster.is_learner(victim)
 }
 

@@ -12,78 +12,78 @@ use rand::{RngExt, SeedableRng};
 use crate::cluster::Setup;
 use crate::nemesis::{ALL, Fault, OUTAGES};
 use crate::run::Plan;
-use crate::seeds::{narrowed, number, run_all};
+use crate::seeds::{env_number, run_all, with_env_overrides};
 
 /// Seeds that every change runs.
 const SEEDS: u64 = 200;
 
 /// The plan that `seed` stands for.
 pub fn plan(seed: u64) -> Plan {
-    let mut dice = StdRng::seed_from_u64(seed);
-    let (shards, dedicated) = (dice.random_range(1..=4), dice.random_ratio(1, 3));
+    let mut rng = StdRng::seed_from_u64(seed);
+    let (shards, dedicated) = (rng.random_range(1..=4), rng.random_ratio(1, 3));
     let setup = Setup {
-        nodes: [3, 3, 3, 5][dice.random_range(0..4)],
+        nodes: [3, 3, 3, 5][rng.random_range(0..4)],
         cores: shards + usize::from(dedicated),
         dedicated,
-        durability: ["low", "medium", "high", "high", "high", "all"][dice.random_range(0..6)],
-        reads_by_lease: dice.random_ratio(1, 3),
-        is_full: dice.random_ratio(1, 4),
-        has_witness: dice.random_ratio(1, 4),
-        has_zones: dice.random_ratio(1, 4),
-        log_cache_entries: [0, 8, usize::MAX][dice.random_range(0..3)],
+        durability: ["low", "medium", "high", "high", "high", "all"][rng.random_range(0..6)],
+        reads_by_lease: rng.random_ratio(1, 3),
+        is_memory_full: rng.random_ratio(1, 4),
+        has_witness: rng.random_ratio(1, 4),
+        has_zones: rng.random_ratio(1, 4),
+        log_cache_entries: [0, 8, usize::MAX][rng.random_range(0..3)],
         mixes_levels: true,
-        ..Plan::of_three(seed, &[]).setup
+        ..Plan::three_nodes(seed, &[]).setup
     };
     // Drawn with replacement: a kind that comes twice is twice as frequent.
-    let mut faults = vec![Fault::Checkpoint; dice.random_range(0..3)];
+    let mut faults = vec![Fault::Checkpoint; rng.random_range(0..3)];
     for kinds in [ALL, OUTAGES] {
-        for _ in 0..dice.random_range(1..=4) {
-            faults.push(kinds[dice.random_range(0..kinds.len())]);
+        for _ in 0..rng.random_range(1..=4) {
+            faults.push(kinds[rng.random_range(0..kinds.len())]);
         }
     }
-    narrowed(Plan {
+    with_env_overrides(Plan {
         seed,
         setup,
         faults,
-        ambushes: Vec::new(),
+        split_faults: Vec::new(),
         has_readers: true,
-        nemeses: dice.random_range(1..=2),
-        length: Duration::from_secs(8),
+        nemeses: rng.random_range(1..=2),
+        duration: Duration::from_secs(8),
         bug: None,
         disaster: None,
     })
 }
 
 #[test]
-fn swarm_seeds_hold() {
-    let seeds = number("QUORATE_SIM_SEEDS", SEEDS);
-    let (_, asked) = run_all(0..seeds, u64::MAX, plan, Ok);
+fn swarm_seeds_pass() {
+    let seeds = env_number("QUORATE_SIM_SEEDS", SEEDS);
+    let (_, requests) = run_all(0..seeds, u64::MAX, plan, Ok);
     assert!(
-        asked.acknowledged > 100 * seeds,
-        "too little load: {asked:?}"
+        requests.acknowledged > 100 * seeds,
+        "too little load: {requests:?}"
     );
 }
 
 #[test]
 #[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
 fn swarm_at_length() {
-    let first = number("QUORATE_SIM_SEED", 1_000_000);
-    let steps_max = number("QUORATE_SIM_STEPS", 20_000_000);
+    let first = env_number("QUORATE_SIM_SEED", 1_000_000);
+    let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_all(first..u64::MAX, steps_max, plan, Ok);
 }
 
-/// The seeds of `swarm_seeds_hold`, in order, have to expose `bug` with one of `symptoms`.
+/// The seeds of `swarm_seeds_pass`, in order, have to expose `bug` with one of `symptoms`.
 fn expect_found(bug: Bug, symptoms: &[&str]) {
     let found = (0..SEEDS).find_map(|seed| {
         let bug = Some(bug);
-        let why = Plan { bug, ..plan(seed) }.run().err()?;
-        let is_symptom = symptoms.iter().any(|symptom| why.contains(symptom));
-        is_symptom.then_some((seed, why))
+        let reason = Plan { bug, ..plan(seed) }.run().err()?;
+        let is_symptom = symptoms.iter().any(|symptom| reason.contains(symptom));
+        is_symptom.then_some((seed, reason))
     });
-    let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS} seeds"));
+    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS} seeds"));
     eprintln!(
         "{bug:?}: found by seed {seed}: {}",
-        why.lines().next().unwrap()
+        reason.lines().next().unwrap()
     );
 }
 

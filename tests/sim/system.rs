@@ -41,30 +41,30 @@ extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_uint) -> 
     // SAFETY: the caller's buffer is as getrandom(2) asks.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buffer, length) };
     for chunk in bytes.chunks_mut(8) {
-        let drawn = sim::draw().to_le_bytes();
-        chunk.copy_from_slice(&drawn[..chunk.len()]);
+        let random = sim::random_u64().to_le_bytes();
+        chunk.copy_from_slice(&random[..chunk.len()]);
     }
     length as isize
 }
 
 #[test]
-fn clocks_and_randomness_are_the_simulations() {
-    let look = || {
+fn clocks_and_randomness_are_deterministic() {
+    let sample = || {
         std::thread::spawn(|| {
             sim::run(7, async {
-                let (begun, wall) = (std::time::Instant::now(), std::time::SystemTime::now());
+                let (started, wall) = (std::time::Instant::now(), std::time::SystemTime::now());
                 quorate::rt::sleep(std::time::Duration::from_secs(3600)).await;
-                let hour = begun.elapsed().as_secs();
+                let hour = started.elapsed().as_secs();
                 assert!((3600..3610).contains(&hour), "{hour}");
                 let hash = std::hash::BuildHasher::hash_one(
                     &std::hash::RandomState::new(),
                     rand::random::<u64>(),
                 );
-                (wall, begun.elapsed(), hash)
+                (wall, started.elapsed(), hash)
             })
         })
         .join()
         .unwrap()
     };
-    assert_eq!(look(), look());
+    assert_eq!(sample(), sample());
 }

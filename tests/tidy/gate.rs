@@ -22,7 +22,7 @@ const SKIPPING: &str = r#"tests unit 60 sh -c '
     echo "test result: ok. 3 passed; 0 failed"'"#;
 
 #[test]
-fn a_skip_is_counted_once_and_is_no_pass() {
+fn a_skip_is_counted_once_and_not_as_a_pass() {
     let next = "tests next 60 echo 'test result: ok. 1 passed; 0 failed'";
     let steps = format!("{SKIPPING}; {next}; skip valkey 'not installed'");
     let summary = "skipped: unit: a::b: needs root\nskipped: valkey: not installed\n\
@@ -60,7 +60,7 @@ fn a_run_without_tests_fails() {
 }
 
 #[test]
-fn a_lane_runs_in_order_and_beside_other_steps() {
+fn a_lane_runs_in_order_and_concurrently_with_other_steps() {
     let steps = r#"cd "$steps_dir"
         enqueue lane step first 60 sh -c 'until [ -e go ]; do sleep 0.05; done; sleep 0.5; touch first'
         enqueue lane step second 60 test -e first
@@ -71,7 +71,7 @@ fn a_lane_runs_in_order_and_beside_other_steps() {
 
 #[test]
 fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
-    for (job, why) in [
+    for (job, reason) in [
         ("step lint 60 false", "failed: lint"),
         (
             "step slow 0.1 sleep 60",
@@ -81,7 +81,7 @@ fn a_failure_a_timeout_or_a_crash_in_a_lane_fails_the_gate() {
         ("no_such_job", "failed: no_such_job did not finish"),
     ] {
         let steps = format!("enqueue lane {job}; enqueue lane step next 60 true");
-        let summary = format!("{why}\n1 passed, 1 failed, 0 skipped\n");
+        let summary = format!("{reason}\n1 passed, 1 failed, 0 skipped\n");
         assert_eq!(gate("", &steps), (false, summary));
     }
 }
@@ -95,13 +95,13 @@ fn a_step_is_timed() {
 
 #[test]
 fn no_test_only_prints_that_it_skips() {
-    let mut places = Vec::new();
+    let mut violations = Vec::new();
     for file in ["src", "tests/it", "perf"].into_iter().flat_map(sources) {
         for (at, line) in file.lines() {
             if line.contains("println!(\"skip") {
-                places.push(format!("{}:{at}", file.path));
+                violations.push(format!("{}:{at}", file.path));
             }
         }
     }
-    report("uncounted skips; call `skip` instead", places);
+    report("uncounted skips; call `skip` instead", violations);
 }

@@ -74,7 +74,7 @@ const NODE_RANKS: &[(&str, u32)] = &[
 const TESTS_ONLY: &[(&str, &str)] = &[("checkpoint", "keyspace")];
 
 /// Libraries, and where they may be named.
-const SEAMS: &[(&str, &[&str])] = &[
+const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
     ("glommio", &["src/rt/"]),
     ("openraft", &["src/raft/"]),
     ("openraft_rt", &["src/raft/"]),
@@ -95,7 +95,7 @@ fn rank_among(ranks: &[(&str, u32)], module: &str) -> Option<u32> {
 }
 
 /// The modules that a line names behind `crate::` (or `quorate::`, in `main.rs`).
-fn named<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
+fn referenced_modules<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
     let mut found = Vec::new();
     for (at, _) in line.match_indices(root) {
         let is_path = line[..at]
@@ -127,10 +127,12 @@ fn every_module_has_a_rank() {
 
 #[test]
 fn modules_import_downward() {
-    let mut places = Vec::new();
+    let mut violations = Vec::new();
     for file in sources("src") {
         let module = file.module();
-        let Some(own) = rank(module) else { continue };
+        let Some(rank_of_file) = rank(module) else {
+            continue;
+        };
         let root = if module == "main" || module == "mimalloc" {
             "quorate::"
         } else {
@@ -140,32 +142,32 @@ fn modules_import_downward() {
             if line.trim_start().starts_with("//") {
                 continue;
             }
-            for target in named(line, root) {
+            for target in referenced_modules(line, root) {
                 let in_tests = file.is_test() && TESTS_ONLY.contains(&(module, target));
                 // What is no module is a macro or an item of the crate's root.
                 let Some(other) = rank(target) else { continue };
-                if target != module && other >= own && !in_tests {
-                    places.push(format!(
-                        "{}:{at}: {module} ({own}) names {target} ({other})",
+                if target != module && other >= rank_of_file && !in_tests {
+                    violations.push(format!(
+                        "{}:{at}: {module} ({rank_of_file}) names {target} ({other})",
                         file.path
                     ));
                 }
             }
             // `use crate::{a, b}` would hide the names from this test.
             if line.contains("crate::{") {
-                places.push(format!(
+                violations.push(format!(
                     "{}:{at}: name each module in a line of its own",
                     file.path
                 ));
             }
         }
     }
-    report("imports that do not go down", places);
+    report("imports that do not go down", violations);
 }
 
 #[test]
 fn parts_of_the_node_import_downward() {
-    let mut places = Vec::new();
+    let mut violations = Vec::new();
     for file in sources("src/node") {
         let rest = file.path.trim_start_matches("src/node/");
         let part = rest.split('/').next().unwrap_or_default();
@@ -173,45 +175,45 @@ fn parts_of_the_node_import_downward() {
         if part == "mod" {
             continue;
         }
-        let Some(own) = rank_among(NODE_RANKS, part) else {
-            places.push(format!("{}: no rank", file.path));
+        let Some(rank_of_file) = rank_among(NODE_RANKS, part) else {
+            violations.push(format!("{}: no rank", file.path));
             continue;
         };
         let code = file
             .lines()
             .filter(|(_, line)| !line.trim_start().starts_with("//"));
         for (at, line) in code {
-            for target in named(line, "crate::node::") {
+            for target in referenced_modules(line, "crate::node::") {
                 let other = rank_among(NODE_RANKS, target);
-                if target != part && other.is_some_and(|other| other >= own) {
-                    places.push(format!("{}:{at}: {part} names {target}", file.path));
+                if target != part && other.is_some_and(|other| other >= rank_of_file) {
+                    violations.push(format!("{}:{at}: {part} names {target}", file.path));
                 }
             }
         }
     }
-    report("imports inside the node that do not go down", places);
+    report("imports inside the node that do not go down", violations);
 }
 
 #[test]
-fn libraries_stay_behind_their_seams() {
-    let mut places = Vec::new();
+fn libraries_are_confined_to_their_modules() {
+    let mut violations = Vec::new();
     for file in sources("src") {
-        for (library, homes) in SEAMS {
-            if homes.iter().any(|home| file.path.starts_with(home)) {
+        for (library, allowed) in CONFINED_LIBRARIES {
+            if allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
                 continue;
             }
             for (at, line) in file.lines() {
-                if !line.trim_start().starts_with("//") && line_names(line, library) {
-                    places.push(format!("{}:{at}: {library}", file.path));
+                if !line.trim_start().starts_with("//") && uses_library(line, library) {
+                    violations.push(format!("{}:{at}: {library}", file.path));
                 }
             }
         }
     }
-    report("libraries named outside their modules", places);
+    report("libraries named outside their modules", violations);
 }
 
 /// Whether `library::` stands in the line as a path of its own.
-fn line_names(line: &str, library: &str) -> bool {
+fn uses_library(line: &str, library: &str) -> bool {
     line.match_indices(library).any(|(at, _)| {
         let before = line[..at].chars().next_back();
         line[at + library.len()..].starts_with("::")

@@ -4,10 +4,10 @@
 //! head of each file are the rules: change one together with ARCHITECTURE.md, in a commit that
 //! says why.
 
-mod absences;
-mod circles;
+mod cycles;
+mod docs;
 mod gate;
 mod layers;
-mod papers;
+mod lints;
 mod sizes;
 mod source;

@@ -13,24 +13,24 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[];
 
 #[test]
 fn files_are_short() {
-    let mut places = Vec::new();
+    let mut violations = Vec::new();
     for folder in ["src", "tests", "perf"] {
         for file in sources(folder) {
             let lines = file.text.lines().count();
             if lines > FILE_LINES_MAX {
-                places.push(format!("{}: {lines} lines", file.path));
+                violations.push(format!("{}: {lines} lines", file.path));
             }
         }
     }
     report(
         &format!("files over {FILE_LINES_MAX} lines: split them by job"),
-        places,
+        violations,
     );
 }
 
 #[test]
 fn functions_fit_a_screen() {
-    let mut places = Vec::new();
+    let mut violations = Vec::new();
     for file in sources("src") {
         let lines: Vec<&str> = file.text.lines().collect();
         for (at, line) in lines.iter().enumerate() {
@@ -54,13 +54,13 @@ fn functions_fit_a_screen() {
             let one_line = line.ends_with('}');
             let listed = LONG_FUNCTIONS.contains(&(file.path.as_str(), name));
             if !one_line && length > FUNCTION_LINES_MAX && !listed {
-                places.push(format!("{}:{}: {name}, {length} lines", file.path, at + 1));
+                violations.push(format!("{}:{}: {name}, {length} lines", file.path, at + 1));
             }
         }
     }
     report(
         &format!("functions over {FUNCTION_LINES_MAX} lines"),
-        places,
+        violations,
     );
 }
 

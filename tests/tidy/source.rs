@@ -21,14 +21,14 @@ impl Source {
     /// The lines that are code of the product: no comments, nothing from `#[cfg(test)]` on.
     pub fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let whole_file = !self.is_test();
-        let end = self.test_begins_at().unwrap_or(usize::MAX);
+        let end = self.test_module_line().unwrap_or(usize::MAX);
         self.lines()
             .filter(move |(at, _)| whole_file && *at < end)
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
     }
 
     /// Where the file's own tests begin: at the `#[cfg(test)]` in front of an inline module.
-    fn test_begins_at(&self) -> Option<usize> {
+    fn test_module_line(&self) -> Option<usize> {
         let lines: Vec<&str> = self.text.lines().collect();
         let is_module = |line: &str| {
             (line.starts_with("mod ") || line.contains(" mod ")) && line.ends_with('{')
@@ -105,7 +105,11 @@ fn walk(folder: &Path, paths: &mut Vec<PathBuf>) {
 }
 
 /// Fails with one line for each place that breaks a rule.
-pub fn report(rule: &str, mut places: Vec<String>) {
-    places.sort();
-    assert!(places.is_empty(), "{rule}:\n  {}", places.join("\n  "));
+pub fn report(rule: &str, mut violations: Vec<String>) {
+    violations.sort();
+    assert!(
+        violations.is_empty(),
+        "{rule}:\n  {}",
+        violations.join("\n  ")
+    );
 }

@@ -113,11 +113,11 @@ impl Endpoint {
         if !head.status.is_success() {
             return Err(format!("HTTP status {}", head.status));
         }
-        let answer = read(&mut body).await?;
+        let payload = read(&mut body).await?;
         let trailers = body.trailers().await.map_err(|error| error.to_string())?;
         // An error without an answer has its status in the head.
         check_status(trailers.as_ref().unwrap_or(&head.headers))?;
-        unframe(&answer)
+        unframe(&payload)
     }
 }
 

@@ -29,14 +29,14 @@ use tokio::task::{JoinHandle, LocalSet};
 use crate::command::{text_key, value_of};
 use crate::latency;
 use crate::random::Random;
-use crate::server_cpu::Spent;
+use crate::server_cpu::CpuMeter;
 use call::{Connection, Endpoint};
 use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 
 /// Keys of one transaction of a preload; etcd takes 128 operations at most.
 const PRELOAD_KEYS: u64 = 100;
 /// How long answers still due after the window are waited for.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the calls do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,18 +117,18 @@ async fn load(plan: &Plan) -> Result<Outcome, String> {
     if plan.command != Command::Preload {
         tokio::time::sleep(plan.warm_up).await;
     }
-    let cpu = Spent::begin(&plan.server_pids)?;
-    let begun = Instant::now();
+    let cpu = CpuMeter::start(&plan.server_pids)?;
+    let started = Instant::now();
     if plan.command == Command::Preload {
         finish(workers, None).await?;
-        return shared.outcome(begun.elapsed(), cpu.end(&plan.server_pids)?);
+        return shared.outcome(started.elapsed(), cpu.end(&plan.server_pids)?);
     }
     shared.replies.set(0);
-    shared.window_begun.set(Some(begun));
+    shared.window_start.set(Some(started));
     tokio::time::sleep(plan.window).await;
-    let outcome = shared.outcome(begun.elapsed(), cpu.end(&plan.server_pids)?);
+    let outcome = shared.outcome(started.elapsed(), cpu.end(&plan.server_pids)?);
     shared.stopped.set(true);
-    finish(workers, Some(DRAIN)).await?;
+    finish(workers, Some(DRAIN_TIMEOUT)).await?;
     outcome
 }
 
@@ -180,14 +180,14 @@ async fn work(mut endpoint: Endpoint, shared: Rc<Shared>) -> Result<(), String> 
                 put_all(&mut endpoint, keys, shared.value_bytes).await?;
             }
         }
-        shared.answered(sent);
+        shared.record_response(sent);
     }
     Ok(())
 }
 
 async fn put(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<(), String> {
-    let answer = endpoint.call(&put_request(key, value_bytes)).await?;
-    check_revision(&answer)
+    let response = endpoint.call(&put_request(key, value_bytes)).await?;
+    check_revision(&response)
 }
 
 async fn put_all(
@@ -208,8 +208,8 @@ async fn get(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<()
     let request = RangeRequest {
         key: text_key("key", key),
     };
-    let answer: RangeResponse = endpoint.call(&request).await?;
-    match &answer.kvs[..] {
+    let response: RangeResponse = endpoint.call(&request).await?;
+    match &response.kvs[..] {
         [found] if found.key == request.key && found.value == value_of(key, value_bytes) => Ok(()),
         found => Err(format!("a get of key {key} found {found:?}")),
     }
@@ -222,8 +222,8 @@ fn put_request(key: u64, value_bytes: usize) -> PutRequest {
     }
 }
 
-fn check_revision(answer: &PutResponse) -> Result<(), String> {
-    match &answer.header {
+fn check_revision(response: &PutResponse) -> Result<(), String> {
+    match &response.header {
         Some(header) if header.revision > 0 => Ok(()),
         other => Err(format!("a put was answered without a revision: {other:?}")),
     }
@@ -239,7 +239,7 @@ struct Shared {
     next: Cell<u64>,
     stopped: Cell<bool>,
     replies: Cell<u64>,
-    window_begun: Cell<Option<Instant>>,
+    window_start: Cell<Option<Instant>>,
     latency: RefCell<Histogram<u64>>,
 }
 
@@ -253,7 +253,7 @@ impl Shared {
             next: Cell::new(0),
             stopped: Cell::new(false),
             replies: Cell::new(0),
-            window_begun: Cell::new(None),
+            window_start: Cell::new(None),
             latency: RefCell::new(latency::histogram()?),
         })
     }
@@ -270,9 +270,13 @@ impl Shared {
         (key < self.keys).then_some(key)
     }
 
-    fn answered(&self, sent: Instant) {
+    fn record_response(&self, sent: Instant) {
         self.replies.set(self.replies.get() + 1);
-        if self.window_begun.get().is_some_and(|begun| sent >= begun) {
+        if self
+            .window_start
+            .get()
+            .is_some_and(|started| sent >= started)
+        {
             let latency_ns = sent.elapsed().as_nanos() as u64;
             latency::record(&mut self.latency.borrow_mut(), latency_ns);
         }

@@ -13,24 +13,24 @@ use super::messages::{KeyValue, PutResponse, RangeResponse, ResponseHeader};
 use super::{Command, Plan, load};
 use crate::command::value_of;
 
-/// Answers every call with `answer` and `status`; without `answer`, the status alone.
-async fn serve(listener: TcpListener, answer: Option<Bytes>, status: &'static str) {
+/// Answers every call with `message` and `status`; without `message`, the status alone.
+async fn serve(listener: TcpListener, message: Option<Bytes>, status: &'static str) {
     loop {
         let (socket, _) = listener.accept().await.unwrap();
-        let answer = answer.clone();
+        let message = message.clone();
         tokio::task::spawn_local(async move {
             let mut connection = h2::server::handshake(socket).await.unwrap();
             while let Some(Ok((_, mut respond))) = connection.accept().await {
                 let mut trailers = HeaderMap::new();
                 trailers.insert("grpc-status", status.parse().unwrap());
                 let mut response = Response::new(());
-                let Some(answer) = answer.clone() else {
+                let Some(message) = message.clone() else {
                     *response.headers_mut() = trailers;
                     respond.send_response(response, true).unwrap();
                     continue;
                 };
                 let mut body = respond.send_response(response, false).unwrap();
-                body.send_data(answer, false).unwrap();
+                body.send_data(message, false).unwrap();
                 body.send_trailers(trailers).unwrap();
             }
         });
@@ -39,7 +39,7 @@ async fn serve(listener: TcpListener, answer: Option<Bytes>, status: &'static st
 
 fn outcome_of(
     command: Command,
-    answer: Option<Bytes>,
+    message: Option<Bytes>,
     status: &'static str,
 ) -> Result<u64, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -49,7 +49,7 @@ fn outcome_of(
     LocalSet::new().block_on(&runtime, async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address: SocketAddr = listener.local_addr().unwrap();
-        tokio::task::spawn_local(serve(listener, answer, status));
+        tokio::task::spawn_local(serve(listener, message, status));
         let plan = Plan {
             address,
             connections: 2,
@@ -72,13 +72,13 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision })
 }
 
-fn put_answer(revision: i64) -> Option<Bytes> {
+fn put_response(revision: i64) -> Option<Bytes> {
     Some(frame(&PutResponse {
         header: header(revision),
     }))
 }
 
-fn get_answer(value: Vec<u8>) -> Option<Bytes> {
+fn get_response(value: Vec<u8>) -> Option<Bytes> {
     let found = KeyValue {
         key: b"key:000000000000".into(),
         value,
@@ -90,24 +90,24 @@ fn get_answer(value: Vec<u8>) -> Option<Bytes> {
 }
 
 #[test]
-fn right_answers_count() {
-    assert!(outcome_of(Command::Put, put_answer(2), "0").unwrap() > 5);
-    assert!(outcome_of(Command::Get, get_answer(value_of(0, 4)), "0").unwrap() > 5);
+fn correct_responses_are_counted() {
+    assert!(outcome_of(Command::Put, put_response(2), "0").unwrap() > 5);
+    assert!(outcome_of(Command::Get, get_response(value_of(0, 4)), "0").unwrap() > 5);
     // One key is one transaction.
-    let loaded = outcome_of(Command::Preload, put_answer(2), "0");
+    let loaded = outcome_of(Command::Preload, put_response(2), "0");
     assert_eq!(loaded, Ok(1));
 }
 
 #[test]
-fn wrong_answers_and_errors_end_the_run() {
-    let refused = |command, answer, status, why: &str| {
-        let said = outcome_of(command, answer, status).unwrap_err();
-        assert!(said.contains(why), "{said}");
+fn wrong_responses_and_errors_end_the_run() {
+    let refused = |command, message, status, reason: &str| {
+        let error = outcome_of(command, message, status).unwrap_err();
+        assert!(error.contains(reason), "{error}");
     };
-    refused(Command::Put, put_answer(0), "0", "without a revision");
-    refused(Command::Put, put_answer(2), "14", "gRPC status 14");
+    refused(Command::Put, put_response(0), "0", "without a revision");
+    refused(Command::Put, put_response(2), "14", "gRPC status 14");
     refused(Command::Put, None, "14", "gRPC status 14");
-    refused(Command::Get, get_answer(b"else".into()), "0", "found");
-    let cut = put_answer(2).map(|whole| whole.slice(..6));
-    refused(Command::Put, cut, "0", "not one plain message");
+    refused(Command::Get, get_response(b"else".into()), "0", "found");
+    let truncated = put_response(2).map(|whole| whole.slice(..6));
+    refused(Command::Put, truncated, "0", "not one plain message");
 }

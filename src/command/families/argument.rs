@@ -28,13 +28,13 @@ pub fn count(argument: &[u8]) -> Result<usize, Error> {
     at_least(0, argument, "ERR value is out of range, must be positive")
 }
 
-/// A whole number from `least` on.
+/// A whole number from `min` on.
 ///
 /// # Errors
 /// `text` for anything else.
-pub fn at_least(least: i64, argument: &[u8], text: &'static str) -> Result<usize, Error> {
+pub fn at_least(min: i64, argument: &[u8], text: &'static str) -> Result<usize, Error> {
     parse_int(argument)
-        .filter(|number| *number >= least)
+        .filter(|number| *number >= min)
         .and_then(|number| usize::try_from(number).ok())
         .ok_or(Error::fixed(text))
 }
@@ -71,11 +71,11 @@ pub fn slice(start: i64, end: i64, len: usize) -> Range<usize> {
 /// `ERR numkeys should be greater than 0`; a syntax error when there are fewer.
 pub fn counted_keys<'a>(args: Args<'a>, at: usize) -> Result<(Vec<&'a [u8]>, usize), Error> {
     let count = at_least(1, args.get(at), "ERR numkeys should be greater than 0")?;
-    let behind = (at + 1).saturating_add(count);
-    if behind > args.len() {
+    let end = (at + 1).saturating_add(count);
+    if end > args.len() {
         return Err(Error::SYNTAX);
     }
-    Ok((args.iter_from(at + 1).take(count).collect(), behind))
+    Ok((args.iter_from(at + 1).take(count).collect(), end))
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_as_redis() {
+    fn slice_resolves_ranges_like_redis() {
         assert_eq!(slice(0, -1, 5), 0..5);
         assert_eq!(slice(-2, -1, 5), 3..5);
         assert_eq!(slice(-100, 1, 5), 0..2);

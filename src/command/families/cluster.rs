@@ -55,11 +55,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     raft(540, "raftaddpeer", -2, ADD_PEER),
     raft(541, "raftremovepeer", 2, REMOVE_PEER),
-    asked(542, "raftpeers", 1, PEERS),
-    asked(543, "raftleader", 1, LEADER),
+    query(542, "raftpeers", 1, PEERS),
+    query(543, "raftleader", 1, LEADER),
     raft(544, "raftsnapshot", 1, SNAPSHOT),
-    asked(545, "raftstate", 1, STATE),
-    asked(546, "raftstats", 1, STATS),
+    query(545, "raftstate", 1, STATE),
+    query(546, "raftstats", 1, STATS),
 ];
 
 const ADD_PEER: &str = "Takes a running node in: a learner, and a voter once it has caught up.";
@@ -71,7 +71,7 @@ const STATE: &str = "Returns this node's role: leader, follower, candidate, lear
 const STATS: &str = "Returns this node's view of the Raft group, as INFO raft.";
 
 /// A command that only looks.
-const fn asked(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         complexity: "O(N) where N is the number of members",
         ..spec(id, name, arity, HELP, summary)
@@ -87,10 +87,10 @@ const fn raft(id: u16, name: &'static str, arity: i32, summary: &'static str) ->
 }
 
 const RAFT: &[Spec] = &[
-    asked(521, "raft|leader", 2, LEADER),
-    asked(522, "raft|state", 2, STATE),
-    asked(523, "raft|stats", 2, STATS),
-    asked(524, "raft|peers", 2, PEERS),
+    query(521, "raft|leader", 2, LEADER),
+    query(522, "raft|state", 2, STATE),
+    query(523, "raft|stats", 2, STATS),
+    query(524, "raft|peers", 2, PEERS),
     raft(525, "raft|addpeer", -3, ADD_PEER),
     raft(526, "raft|removepeer", 3, REMOVE_PEER),
     raft(
@@ -107,7 +107,7 @@ const RAFT: &[Spec] = &[
         "Hands leadership to a voter: the one named, or the one that has most of the log.",
     ),
     raft(530, "raft|snapshot", 2, SNAPSHOT),
-    asked(
+    query(
         531,
         "raft|digest",
         2,
@@ -125,7 +125,7 @@ const RAFT: &[Spec] = &[
     },
     Spec {
         version: version::SECOND,
-        ..asked(
+        ..query(
             534,
             "raft|groups",
             2,
@@ -140,7 +140,7 @@ const fn cluster(id: u16, name: &'static str, since: &'static str, summary: &'st
     Spec {
         since,
         flags: Flags::STALE,
-        ..asked(id, name, 2, summary)
+        ..query(id, name, 2, summary)
     }
 }
 

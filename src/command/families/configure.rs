@@ -48,7 +48,7 @@ mod tests {
     use crate::config::Name;
 
     #[test]
-    fn settings_are_shown_and_changed() {
+    fn config_get_matches_patterns_and_config_set_validates() {
         let mut config = Config::default();
         let reply = request("config get save APPENDonly appendfs*", |args| {
             get(args, &config)
@@ -62,7 +62,7 @@ mod tests {
         assert_eq!(
             change("config set timeout 5 durability low"),
             Ok(Changes {
-                own: vec![Name::Timeout, Name::Durability, Name::Appendfsync],
+                local: vec![Name::Timeout, Name::Durability, Name::Appendfsync],
                 ..Changes::default()
             })
         );

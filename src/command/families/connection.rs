@@ -38,7 +38,7 @@ pub(in crate::command) const ADMIN: Flags = PLAIN.or(Flags::ADMIN);
 /// `HELP` of a container.
 pub(in crate::command) const HELP: Flags = Flags::LOADING.or(Flags::STALE);
 
-const GREETING: Flags = QUICK
+const HANDSHAKE: Flags = QUICK
     .or(Flags::NOSCRIPT)
     .or(Flags::NO_AUTH)
     .or(Flags::ALLOW_BUSY);
@@ -58,17 +58,17 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     spec(401, "echo", 2, QUICK, "Returns the given string."),
     Spec {
         since: "6.0.0",
-        ..spec(402, "hello", -1, GREETING, "Handshakes with the server.")
+        ..spec(402, "hello", -1, HANDSHAKE, "Handshakes with the server.")
     },
     spec(403, "select", 2, QUICK, "Changes the selected database."),
-    spec(404, "quit", -1, GREETING, "Closes the connection."),
+    spec(404, "quit", -1, HANDSHAKE, "Closes the connection."),
     Spec {
         since: "6.2.0",
-        ..spec(405, "reset", 1, GREETING, "Resets the connection.")
+        ..spec(405, "reset", 1, HANDSHAKE, "Resets the connection.")
     },
     Spec {
         complexity: "O(N) where N is the number of passwords defined for the user",
-        ..spec(406, "auth", -2, GREETING, "Authenticates the connection.")
+        ..spec(406, "auth", -2, HANDSHAKE, "Authenticates the connection.")
     },
     Spec {
         since: "2.4.0",

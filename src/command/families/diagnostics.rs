@@ -10,14 +10,14 @@ use super::connection::{ADMIN, CONTAINER, HELP};
 use super::server::{help, spec};
 
 /// Ids of `DEBUG OBJECT` and `DEBUG DIGEST-VALUE`, where the node asks a shard.
-pub const LOOK: u16 = 494;
+pub const DEBUG_OBJECT: u16 = 494;
 pub const VALUE_DIGESTS: u16 = 495;
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
-        handler: Some(look),
+        handler: Some(debug_object),
         summary: "Shows how a value is kept. Internal.",
-        ..Spec::on_key(Group::Server, LOOK, "__look", 2, Flags::READONLY)
+        ..Spec::on_key(Group::Server, DEBUG_OBJECT, "__look", 2, Flags::READONLY)
     },
     Spec {
         handler: Some(value_digests),
@@ -283,7 +283,7 @@ fn line(text: String) -> Reply<'static> {
 const LRU_MASK: u64 = (1 << 24) - 1;
 
 /// `DEBUG OBJECT key`. A value's length is that of its image in a checkpoint.
-fn look<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.peek_entry(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
     let mut image = Vec::new();
     entry.value().write_image(&mut image);

@@ -10,7 +10,7 @@ const GRAPH_LINES: u64 = 4;
 /// is named; of a container its subcommands too) the calls and the cumulative counts by
 /// microseconds, in Redis' shape.
 pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> Reply<'static> {
-    let asked = |name: &str| {
+    let is_selected = |name: &str| {
         args.len() == 2
             || args.iter_from(2).any(|word| {
                 let container = name.split('|').next().unwrap_or(name);
@@ -21,7 +21,7 @@ pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> R
     Reply::Map(
         commands
             .iter()
-            .filter(|(name, _)| asked(name))
+            .filter(|(name, _)| is_selected(name))
             .filter_map(|(name, stats)| Some((name, stats.latency.as_ref()?)))
             .flat_map(|(name, latency)| {
                 let counts = latency
@@ -123,14 +123,14 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
         name = event.name,
     );
     // Each line of a column is full, empty, or ends it with one of three marks.
-    let marks = ['_', 'o', '#'];
-    let steps = GRAPH_LINES * marks.len() as u64;
+    let glyphs = ['_', 'o', '#'];
+    let steps = GRAPH_LINES * glyphs.len() as u64;
     for line in (0..GRAPH_LINES).rev() {
-        let below = line * marks.len() as u64;
+        let below = line * glyphs.len() as u64;
         let column = |ms: u64| {
             let step = ((ms - low) * steps / (high - low).max(1)).min(steps - 1);
             let above = step.checked_sub(below);
-            above.map_or(' ', |above| *marks.get(above as usize).unwrap_or(&'|'))
+            above.map_or(' ', |above| *glyphs.get(above as usize).unwrap_or(&'|'))
         };
         text.extend(latencies().map(column));
         text.push('\n');
@@ -185,26 +185,26 @@ mod tests {
             ("get", CommandStats::default()),
             ("config|get", stats(&[7_000, 30_000])),
         ];
-        let ask = |line: &str, protocol| {
+        let run = |line: &str, protocol| {
             request(line, |args| bytes(&histogram(args, &commands), protocol))
         };
         assert_eq!(
-            ask("latency histogram SET", Protocol::Resp2),
+            run("latency histogram SET", Protocol::Resp2),
             "*2 $3 set *4 $5 calls :1 $14 histogram_usec *2 :16 :1 "
         );
         assert_eq!(
-            ask("latency histogram config", Protocol::Resp3),
+            run("latency histogram config", Protocol::Resp3),
             "%1 $10 config|get %2 $5 calls :2 $14 histogram_usec %2 :8 :1 :32 :2 "
         );
-        assert_eq!(ask("latency histogram get nosuch", Protocol::Resp2), "*0 ");
-        assert!(ask("latency histogram", Protocol::Resp3).starts_with("%2 "));
+        assert_eq!(run("latency histogram get nosuch", Protocol::Resp2), "*0 ");
+        assert!(run("latency histogram", Protocol::Resp3).starts_with("%2 "));
     }
 
     #[test]
     fn a_graph_has_a_column_for_each_second() {
         let mut events = LatencyEvents::default();
         for (time_s, ms) in [(940, 34), (998, 50), (1000, 31)] {
-            events.note("command", time_s, ms);
+            events.record("command", time_s, ms);
         }
         let Reply::Verbatim(text) = graph(&events, b"command", 1000) else {
             panic!("no graph")

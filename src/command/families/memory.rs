@@ -17,9 +17,9 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
     let startup = memory.startup_bytes.min(overhead);
     let (resident, dataset) = (memory.rss_bytes, memory.dataset_bytes);
     let int = |value: u64| Reply::Int(value as i64);
-    let more = |than: u64| Reply::Int(resident as i64 - than as i64);
-    let share = |part: u64, whole: u64| Reply::Double(part as f64 / whole.max(1) as f64);
-    let percent = |part: u64, whole: u64| Reply::Double(100.0 * part as f64 / whole.max(1) as f64);
+    let excess = |than: u64| Reply::Int(resident as i64 - than as i64);
+    let ratio = |part: u64, total: u64| Reply::Double(part as f64 / total.max(1) as f64);
+    let percent = |part: u64, total: u64| Reply::Double(100.0 * part as f64 / total.max(1) as f64);
     let fields = [
         ("peak.allocated", int(peak)),
         ("total.allocated", int(used)),
@@ -44,14 +44,14 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
         ("allocator.allocated", int(used)),
         ("allocator.active", int(resident)),
         ("allocator.resident", int(resident)),
-        ("allocator-fragmentation.ratio", share(resident, used)),
-        ("allocator-fragmentation.bytes", more(used)),
-        ("allocator-rss.ratio", share(resident, resident)),
+        ("allocator-fragmentation.ratio", ratio(resident, used)),
+        ("allocator-fragmentation.bytes", excess(used)),
+        ("allocator-rss.ratio", ratio(resident, resident)),
         ("allocator-rss.bytes", int(0)),
-        ("rss-overhead.ratio", share(resident, resident)),
+        ("rss-overhead.ratio", ratio(resident, resident)),
         ("rss-overhead.bytes", int(0)),
-        ("fragmentation", share(resident, used)),
-        ("fragmentation.bytes", more(used)),
+        ("fragmentation", ratio(resident, used)),
+        ("fragmentation.bytes", excess(used)),
     ];
     let pairs = fields.into_iter();
     Reply::Map(
@@ -91,7 +91,7 @@ pub fn doctor(snapshot: &Snapshot) -> Reply<'static> {
 mod tests {
     use super::*;
 
-    fn says(used: u64, peak: u64, rss: u64) -> String {
+    fn diagnosis(used: u64, peak: u64, rss: u64) -> String {
         let mut snapshot = Snapshot::default();
         snapshot.memory.used_bytes = used;
         snapshot.memory.used_bytes_peak = peak;
@@ -103,15 +103,15 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_out_is_told() {
+    fn doctor_reports_a_high_peak_and_fragmentation() {
         let mb = 1 << 20;
-        assert!(says(mb, mb, mb).starts_with("Too little"));
+        assert!(diagnosis(mb, mb, mb).starts_with("Too little"));
         assert_eq!(
-            says(10 * mb, 10 * mb, 12 * mb),
+            diagnosis(10 * mb, 10 * mb, 12 * mb),
             "No memory issues detected.\n"
         );
-        assert!(says(10 * mb, 20 * mb, 12 * mb).starts_with("Peak"));
-        assert!(says(10 * mb, 10 * mb, 20 * mb).starts_with("Resident"));
+        assert!(diagnosis(10 * mb, 20 * mb, 12 * mb).starts_with("Peak"));
+        assert!(diagnosis(10 * mb, 10 * mb, 20 * mb).starts_with("Resident"));
     }
 
     #[test]

@@ -151,7 +151,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 ];
 
 /// A subcommand of `PUBSUB`, which asks every node that can be reached.
-const fn asked(
+const fn query(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -172,35 +172,35 @@ const fn asked(
 }
 
 const PUBSUB: &[Spec] = &[
-    asked(
+    query(
         579,
         "pubsub|channels",
         -2,
         "2.8.0",
         "Returns the active channels.",
     ),
-    asked(
+    query(
         580,
         "pubsub|numpat",
         2,
         "2.8.0",
         "Returns a count of unique pattern subscriptions.",
     ),
-    asked(
+    query(
         581,
         "pubsub|numsub",
         -2,
         "2.8.0",
         "Returns a count of subscribers to channels.",
     ),
-    asked(
+    query(
         582,
         "pubsub|shardchannels",
         -2,
         "7.0.0",
         "Returns the active shard channels.",
     ),
-    asked(
+    query(
         583,
         "pubsub|shardnumsub",
         -2,

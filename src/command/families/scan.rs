@@ -36,7 +36,7 @@ impl Options {
     ///
     /// # Errors
     /// A syntax error, also for a count below 1; a pattern that is too long.
-    pub fn parse(context: &Context<'_>, args: Args<'_>, of: Group) -> Result<Self, Error> {
+    pub fn parse(context: &Context<'_>, args: Args<'_>, group: Group) -> Result<Self, Error> {
         let mut options = Options {
             pattern: None,
             count: COUNT,
@@ -46,10 +46,10 @@ impl Options {
         let mut at = 3;
         while at < args.len() {
             let no_values = has_flags && args.is(at, "novalues");
-            if no_values && of != Group::Hash {
+            if no_values && group != Group::Hash {
                 return Err(ONLY_HSCAN);
             }
-            if no_values || (has_flags && of == Group::SortedSet && args.is(at, "noscores")) {
+            if no_values || (has_flags && group == Group::SortedSet && args.is(at, "noscores")) {
                 options.names_only = true;
                 at += 1;
                 continue;
@@ -75,7 +75,7 @@ impl Options {
     ///
     /// # Errors
     /// The pattern's, where it takes too long to compare.
-    pub fn select(&self, name: &[u8]) -> Result<bool, Error> {
+    pub fn matches(&self, name: &[u8]) -> Result<bool, Error> {
         match &self.pattern {
             Some(pattern) => Ok(pattern.matches(name)?),
             None => Ok(true),

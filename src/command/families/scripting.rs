@@ -6,12 +6,12 @@ use super::connection::{CONTAINER, HELP, HELP_SUMMARY, session};
 use super::script::{functions, scripts};
 
 /// Id of the mutation that keeps a script which `EVAL_RO` brought.
-pub const KEEP: u16 = 630;
+pub const CACHE_SCRIPT: u16 = 630;
 
 /// Id of `EVAL_RO`, the only command that brings a script and is no write.
 pub(in crate::command) const EVAL_RO: u16 = 601;
 
-const RUNS: Flags = Flags::NOSCRIPT
+const EVAL_FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::STALE)
     .or(Flags::SKIP_MONITOR)
     .or(Flags::NO_MANDATORY_KEYS)
@@ -35,7 +35,7 @@ const fn spec(
 }
 
 /// A command that runs a script: the runner goes through it.
-const fn runs(id: u16, name: &'static str, flags: Flags, summary: &'static str) -> Spec {
+const fn eval_spec(id: u16, name: &'static str, flags: Flags, summary: &'static str) -> Spec {
     Spec {
         keys: Keys::Counted { at: 2, first: 0 },
         route: match flags.has(Flags::READONLY) {
@@ -48,7 +48,7 @@ const fn runs(id: u16, name: &'static str, flags: Flags, summary: &'static str) 
 }
 
 /// A subcommand that changes the catalog.
-const fn keeps(
+const fn catalog_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -62,7 +62,13 @@ const fn keeps(
 }
 
 /// A subcommand that the core of the connection answers.
-const fn own(id: u16, name: &'static str, arity: i32, flags: Flags, summary: &'static str) -> Spec {
+const fn session_spec(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+) -> Spec {
     Spec {
         since: "2.6.0",
         ..session(id, name, arity, flags, Group::Scripting, summary)
@@ -70,48 +76,53 @@ const fn own(id: u16, name: &'static str, arity: i32, flags: Flags, summary: &'s
 }
 
 pub(in crate::command) const SPECS: &[Spec] = &[
-    runs(600, "eval", RUNS, "Executes a server-side Lua script."),
+    eval_spec(
+        600,
+        "eval",
+        EVAL_FLAGS,
+        "Executes a server-side Lua script.",
+    ),
     Spec {
         since: "7.0.0",
-        ..runs(
+        ..eval_spec(
             EVAL_RO,
             "eval_ro",
-            RUNS.or(Flags::READONLY),
+            EVAL_FLAGS.or(Flags::READONLY),
             "Executes a read-only server-side Lua script.",
         )
     },
-    runs(
+    eval_spec(
         602,
         "evalsha",
-        RUNS,
+        EVAL_FLAGS,
         "Executes a server-side Lua script by SHA1 digest.",
     ),
     Spec {
         since: "7.0.0",
-        ..runs(
+        ..eval_spec(
             603,
             "evalsha_ro",
-            RUNS.or(Flags::READONLY),
+            EVAL_FLAGS.or(Flags::READONLY),
             "Executes a read-only server-side Lua script by SHA1 digest.",
         )
     },
     Spec {
         since: "7.0.0",
-        ..runs(604, "fcall", RUNS, "Invokes a function.")
+        ..eval_spec(604, "fcall", EVAL_FLAGS, "Invokes a function.")
     },
     Spec {
         since: "7.0.0",
-        ..runs(
+        ..eval_spec(
             605,
             "fcall_ro",
-            RUNS.or(Flags::READONLY),
+            EVAL_FLAGS.or(Flags::READONLY),
             "Invokes a read-only function.",
         )
     },
     Spec {
-        handler: Some(scripts::keep_seen),
-        ..keeps(
-            KEEP,
+        handler: Some(scripts::cache_evaluated),
+        ..catalog_spec(
+            CACHE_SCRIPT,
             "__script",
             2,
             Flags::NONE,
@@ -121,7 +132,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         complexity: CONTAINER,
         subcommands: SCRIPT,
-        ..own(
+        ..session_spec(
             610,
             "script",
             -2,
@@ -133,7 +144,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: CONTAINER,
         subcommands: FUNCTION,
-        ..own(
+        ..session_spec(
             620,
             "function",
             -2,
@@ -146,7 +157,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 const SCRIPT: &[Spec] = &[
     Spec {
         since: "3.2.0",
-        ..own(
+        ..session_spec(
             611,
             "script|debug",
             3,
@@ -168,7 +179,7 @@ const SCRIPT: &[Spec] = &[
     Spec {
         handler: Some(scripts::flush),
         complexity: "O(N) with N being the number of scripts in cache",
-        ..keeps(
+        ..catalog_spec(
             613,
             "script|flush",
             -2,
@@ -178,9 +189,9 @@ const SCRIPT: &[Spec] = &[
     },
     Spec {
         since: "5.0.0",
-        ..own(614, "script|help", 2, HELP, HELP_SUMMARY)
+        ..session_spec(614, "script|help", 2, HELP, HELP_SUMMARY)
     },
-    own(
+    session_spec(
         615,
         "script|kill",
         2,
@@ -190,7 +201,7 @@ const SCRIPT: &[Spec] = &[
     Spec {
         handler: Some(scripts::load),
         complexity: "O(N) with N being the length in bytes of the script body.",
-        ..keeps(
+        ..catalog_spec(
             616,
             "script|load",
             3,
@@ -203,7 +214,7 @@ const SCRIPT: &[Spec] = &[
 const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::delete),
-        ..function(keeps(
+        ..function(catalog_spec(
             621,
             "function|delete",
             3,
@@ -225,7 +236,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::flush),
         complexity: "O(N) where N is the number of functions deleted",
-        ..function(keeps(
+        ..function(catalog_spec(
             623,
             "function|flush",
             -2,
@@ -233,8 +244,8 @@ const FUNCTION: &[Spec] = &[
             "Deletes all libraries and functions.",
         ))
     },
-    function(own(624, "function|help", 2, HELP, HELP_SUMMARY)),
-    function(own(
+    function(session_spec(624, "function|help", 2, HELP, HELP_SUMMARY)),
+    function(session_spec(
         625,
         "function|kill",
         2,
@@ -255,7 +266,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::load),
         complexity: "O(1) (considering compilation time is redundant)",
-        ..function(keeps(
+        ..function(catalog_spec(
             627,
             "function|load",
             -3,
@@ -266,7 +277,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::restore),
         complexity: "O(N) where N is the number of functions on the payload",
-        ..function(keeps(
+        ..function(catalog_spec(
             628,
             "function|restore",
             -3,

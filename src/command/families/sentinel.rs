@@ -18,7 +18,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-const fn asked(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         since: "2.8.4",
         complexity: "O(N) where N is the number of members",
@@ -29,38 +29,38 @@ const fn asked(id: u16, name: &'static str, arity: i32, summary: &'static str) -
 const REPLICAS: &str = "Returns the members that follow the leader.";
 
 const SENTINEL: &[Spec] = &[
-    asked(
+    query(
         587,
         "sentinel|ckquorum",
         3,
         "Checks whether enough members are there to acknowledge writes.",
     ),
-    asked(
+    query(
         588,
         "sentinel|get-master-addr-by-name",
         3,
         "Returns where clients reach the leader, or null where none is known.",
     ),
-    asked(
+    query(
         589,
         "sentinel|master",
         3,
         "Returns the state of the leader.",
     ),
-    asked(
+    query(
         590,
         "sentinel|masters",
         2,
         "Returns the state of the leader, as a list of one.",
     ),
-    asked(591, "sentinel|myid", 2, "Returns this node's id."),
-    asked(592, "sentinel|replicas", 3, REPLICAS),
-    asked(
+    query(591, "sentinel|myid", 2, "Returns this node's id."),
+    query(592, "sentinel|replicas", 3, REPLICAS),
+    query(
         593,
         "sentinel|sentinels",
         3,
         "Returns the other members: each answers as a Sentinel does.",
     ),
-    asked(594, "sentinel|slaves", 3, REPLICAS),
+    query(594, "sentinel|slaves", 3, REPLICAS),
     help(595, "sentinel|help"),
 ];

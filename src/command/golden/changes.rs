@@ -8,15 +8,16 @@ use crate::keyspace::{Event, Keyspace};
 use crate::slot::{shard_of, slot_of};
 
 use super::grammar::{
-    COLLECTIONS, GROUPS, LATER, NAMES, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, with_args,
+    COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, NAMES, SORTS, STREAMS,
+    STRINGS, generate, with_args,
 };
-use super::later::{REDIS_8, VALKEY_9};
+use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::replica::Replica;
-use super::streams::{REFERENCES, WINDOWS};
+use super::streams::{IDEMPOTENCY, REFERENCES};
 use super::{Scene, keyspaces};
 
 /// Write commands that the other vocabularies leave out.
-pub const REST: &[&str] = &[
+pub const OTHER_WRITES: &[&str] = &[
     "PSETEX k t v",
     "XGROUP CREATE stream g 0 MKSTREAM",
     "XGROUP CREATECONSUMER stream g one",
@@ -58,14 +59,14 @@ pub const REST: &[&str] = &[
 ];
 
 /// What readers see: value and expiry of every key that is there, by database and name.
-type Seen = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64)>;
+type LiveKeys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64)>;
 
-fn seen(scene: &Scene) -> Seen {
+fn live_keys(scene: &Scene) -> LiveKeys {
     let databases = keyspaces(scene).flat_map(|keyspace| keyspace.databases().enumerate());
     let entries = databases.flat_map(|(db, database)| {
-        let there = database.table().iter();
-        let there = there.filter(|entry| !entry.is_expired(scene.now_ms));
-        there.map(move |entry| {
+        let live = database.table().iter();
+        let live = live.filter(|entry| !entry.is_expired(scene.now_ms));
+        live.map(move |entry| {
             let mut image = Vec::new();
             entry.value().write_image(&mut image);
             let key = (db as u8, entry.key().to_vec());
@@ -78,7 +79,7 @@ fn seen(scene: &Scene) -> Seen {
 /// What `WATCH` would compare, of every key that the commands name.
 fn versions(scene: &Scene) -> BTreeMap<(u8, Vec<u8>), u64> {
     let names = NAMES.iter().chain(&["lex"]);
-    let places = (0..2).flat_map(|db| names.clone().map(move |name| (db, name.as_bytes())));
+    let keys = (0..2).flat_map(|db| names.clone().map(move |name| (db, name.as_bytes())));
     let version = |(db, key): (u8, &[u8])| {
         let keyspace = match shard_of(slot_of(key), scene.shards) {
             0 => &scene.keyspace,
@@ -87,41 +88,41 @@ fn versions(scene: &Scene) -> BTreeMap<(u8, Vec<u8>), u64> {
         let database = keyspace.db(db as usize);
         ((db, key.to_vec()), database.version_of(key, scene.now_ms))
     };
-    places.map(version).collect()
+    keys.map(version).collect()
 }
 
 /// Runs a command and compares what was told with the dataset before and after. Answers whether
 /// anything was told.
 fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
-    let (before, versions_before) = (seen(scene), versions(scene));
+    let (before, versions_before) = (live_keys(scene), versions(scene));
     with_args(words, |args| scene.run(args));
-    let (after, versions_after) = (seen(scene), versions(scene));
+    let (after, versions_after) = (live_keys(scene), versions(scene));
     keyspaces(scene).for_each(Keyspace::check_bytes);
 
-    let mut whole = BTreeSet::new();
-    let mut there: BTreeMap<(u8, Vec<u8>), bool> = BTreeMap::new();
+    let mut replaced_dbs = BTreeSet::new();
+    let mut existence: BTreeMap<(u8, Vec<u8>), bool> = BTreeMap::new();
     for change in &scene.changes {
         let key = (change.db, change.key.as_bytes().into_owned());
-        let was_there = there.get(&key).copied();
-        let was_there = was_there.unwrap_or_else(|| before.contains_key(&key));
-        let is_there = match change.event {
+        let existed = existence.get(&key).copied();
+        let existed = existed.unwrap_or_else(|| before.contains_key(&key));
+        let exists = match change.event {
             Event::Flushed | Event::Swapped => {
-                whole.insert(change.db);
+                replaced_dbs.insert(change.db);
                 continue;
             }
             // It changed nothing.
             Event::Missed => continue,
             Event::Created | Event::Expired => {
-                assert!(!was_there, "{:?}", scene.changes);
+                assert!(!existed, "{:?}", scene.changes);
                 change.event == Event::Created
             }
             Event::Written
-            | Event::Besides(_)
+            | Event::Secondary(_)
             | Event::ExpirySet
-            | Event::ExpiryTaken
+            | Event::ExpiryRemoved
             | Event::Removed
             | Event::Evicted => {
-                assert!(was_there, "{:?}", scene.changes);
+                assert!(existed, "{:?}", scene.changes);
                 !matches!(change.event, Event::Removed | Event::Evicted)
             }
         };
@@ -129,16 +130,16 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
             // A key that is set to what it was counts as changed, as for `WATCH`.
             assert_ne!(versions_before[&key], versions_after[&key], "{key:?}");
         }
-        there.insert(key, is_there);
+        existence.insert(key, exists);
     }
-    for (key, is_there) in &there {
-        assert_eq!(after.contains_key(key), *is_there, "{:?}", scene.changes);
+    for (key, exists) in &existence {
+        assert_eq!(after.contains_key(key), *exists, "{:?}", scene.changes);
     }
     for key in before.keys().chain(after.keys()) {
-        let is_told = there.contains_key(key) || whole.contains(&key.0);
-        assert!(is_told || before.get(key) == after.get(key), "{key:?}");
+        let is_reported = existence.contains_key(key) || replaced_dbs.contains(&key.0);
+        assert!(is_reported || before.get(key) == after.get(key), "{key:?}");
     }
-    !there.is_empty() || !whole.is_empty()
+    !existence.is_empty() || !replaced_dbs.is_empty()
 }
 
 /// Makes room of a key, at the version that it has.
@@ -152,8 +153,8 @@ fn evict(scene: &Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
 fn delete_equal(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
     let reply = with_args(&[b"GET", &name[..]], |args| scene.run(args));
-    let begin = reply.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
-    let value = reply.get(begin..reply.len() - 2).unwrap_or_default();
+    let start = reply.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
+    let value = reply.get(start..reply.len() - 2).unwrap_or_default();
     vec![b"DELIFEQ".to_vec(), name, value.to_vec()]
 }
 
@@ -161,8 +162,8 @@ fn delete_equal(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
 fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = |rng: &mut Rng| NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
     let dumped = with_args(&[b"DUMP".to_vec(), name(rng)], |args| scene.run(args));
-    let begin = dumped.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
-    let payload = dumped.get(begin..dumped.len() - 2).unwrap_or_default();
+    let start = dumped.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
+    let payload = dumped.get(start..dumped.len() - 2).unwrap_or_default();
     let ttl = rng.below(2) * 500;
     let command = ["RESTORE", "RESTORE-ASKING"][rng.below(2)];
     let words = [command.into(), name(rng), ttl.to_string().into()];
@@ -172,7 +173,7 @@ fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
 
 /// Checks writes whose preconditions random commands seldom meet. Answers those that told of a change.
 fn rare_writes() -> BTreeSet<String> {
-    let (mut scene, mut replica, mut told) = (Scene::new(), Replica::new(), BTreeSet::new());
+    let (mut scene, mut replica, mut reported) = (Scene::new(), Replica::new(), BTreeSet::new());
     for line in [
         "SET a v EX 100",
         "PERSIST a",
@@ -185,30 +186,30 @@ fn rare_writes() -> BTreeSet<String> {
     ] {
         let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
         if check(&mut scene, &words) {
-            told.insert(with_args(&words, resolve).unwrap().name.to_string());
+            reported.insert(with_args(&words, resolve).unwrap().name.to_string());
         }
-        replica.follow(&scene, &words);
+        replica.replay(&scene, &words);
     }
-    told
+    reported
 }
 
 #[test]
-fn every_write_tells_what_it_changed() {
-    let mut told = rare_writes();
+fn every_write_reports_exactly_its_changes() {
+    let mut reported = rare_writes();
     let all = [
         STRINGS,
         COLLECTIONS,
         SORTS,
         STREAMS,
         GROUPS,
-        SKETCHES,
-        PLACES,
-        LATER,
+        HYPERLOGLOGS,
+        GEO,
+        FIELD_EXPIRY_AND_CLAIMS,
         REDIS_8,
         VALKEY_9,
-        REST,
+        OTHER_WRITES,
         REFERENCES,
-        WINDOWS,
+        IDEMPOTENCY,
     ];
     let all = all.concat();
     let collections = all[STRINGS.len()..].iter().copied();
@@ -216,7 +217,7 @@ fn every_write_tells_what_it_changed() {
         let mut rng = Rng::new(seed);
         let mut scene = match seed % 2 {
             0 => Scene::new(),
-            _ => Scene::over(3),
+            _ => Scene::with_shards(3),
         };
         let mut replica = Replica::new();
         // Mostly commands of one kind, so that they meet keys which hold what they want.
@@ -240,20 +241,26 @@ fn every_write_tells_what_it_changed() {
                     .collect(),
                 2 => evict(&scene, &mut rng),
                 3 => delete_equal(&mut scene, &mut rng),
-                4..7 => draw(&mut rng, &all).into_iter().map(Into::into).collect(),
-                _ => draw(&mut rng, &kind).into_iter().map(Into::into).collect(),
+                4..7 => generate(&mut rng, &all)
+                    .into_iter()
+                    .map(Into::into)
+                    .collect(),
+                _ => generate(&mut rng, &kind)
+                    .into_iter()
+                    .map(Into::into)
+                    .collect(),
             };
             if words[0] == b"SELECT" {
                 scene.db = usize::from(words[1] == b"1");
                 continue;
             }
             scene.now_ms += rng.below(300_000) as u64;
-            let has_told = check(&mut scene, &words);
-            replica.follow(&scene, &words);
-            if has_told {
+            let has_reported = check(&mut scene, &words);
+            replica.replay(&scene, &words);
+            if has_reported {
                 let name = with_args(&words, |args| resolve(args).map(|spec| spec.name));
                 let internal = String::from_utf8_lossy(&words[0]).to_lowercase();
-                told.insert(name.map_or(internal, String::from));
+                reported.insert(name.map_or(internal, String::from));
             }
         }
     }
@@ -263,11 +270,11 @@ fn every_write_tells_what_it_changed() {
         // Libraries of functions are no keys.
         let is_write = spec.flags.has(Flags::WRITE) && spec.group != Group::Scripting;
         // What changes users alone touches no key.
-        let is_of_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
+        let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
         // Keys that have moved to another group are dropped silently.
-        let is_silent = spec.id == crate::command::partition::DROP;
-        let is_write = is_write && spec.handler.is_some() && is_of_keys && !is_silent;
-        told.contains(spec.name) != is_write
+        let is_silent = spec.id == crate::command::group_split::DROP;
+        let is_write = is_write && spec.handler.is_some() && affects_keys && !is_silent;
+        reported.contains(spec.name) != is_write
     });
     let differing: Vec<&str> = differing.map(|spec| spec.name).collect();
     assert!(differing.is_empty(), "{differing:?}");

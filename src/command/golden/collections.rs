@@ -6,7 +6,7 @@ use crate::command::{Flags, Rng, by_name};
 use crate::resp::Protocol;
 
 use super::fuzz::rounds;
-use super::grammar::{draw_with, pick, with_args};
+use super::grammar::{generate_with, pick, with_args};
 use super::redis::Redis;
 use super::{Scene, render};
 
@@ -231,7 +231,7 @@ fn agree(command: &str, ours: &str, theirs: &str) -> bool {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_random_commands_on_one_kind_alike() {
+fn redis_matches_on_random_well_typed_collection_commands() {
     let mut redis = Redis::start();
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
@@ -244,7 +244,7 @@ fn redis_answers_random_commands_on_one_kind_alike() {
         }
         let mut history = Vec::new();
         for _ in 0..200 {
-            let words = draw_with(&mut rng, COMMANDS, argument);
+            let words = generate_with(&mut rng, COMMANDS, argument);
             history.push(words.join(" "));
             let theirs = with_args(&words, |args| redis.run(args));
             let ours = with_args(&words, |args| scene.run(args));
@@ -294,12 +294,12 @@ fn state(scene: &Scene) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
 }
 
 #[test]
-fn versions_tell_what_changed() {
+fn key_version_changes_exactly_when_the_value_does() {
     for seed in 0..150 {
         let mut rng = Rng::new(seed);
         let mut scene = Scene::new();
         for _ in 0..150 {
-            let words = draw_with(&mut rng, COMMANDS, argument);
+            let words = generate_with(&mut rng, COMMANDS, argument);
             let before = state(&scene);
             let reply = with_args(&words, |args| scene.run(args));
             let after = state(&scene);
@@ -332,7 +332,7 @@ fn equal_histories_give_equal_images() {
             let mut rng = Rng::new(seed);
             let mut scene = Scene::new();
             for _ in 0..400 {
-                let words = draw_with(&mut rng, COMMANDS, argument);
+                let words = generate_with(&mut rng, COMMANDS, argument);
                 with_args(&words, |args| scene.run(args));
             }
             state(&scene)

@@ -114,7 +114,7 @@ fn with_fixed_decimals(text: &str) -> String {
 }
 
 #[test]
-fn a_rule_excuses_only_what_it_names() {
+fn a_rule_allows_only_the_difference_it_describes() {
     let known =
         Differences::parse("differs | A * | nil | -ERR *\nignore | B | < | >\ndecimals | C");
     for (subject, ours, theirs, agrees) in [
@@ -138,7 +138,7 @@ fn a_rule_excuses_only_what_it_names() {
 /// Commands whose last reply differs from a server's, one for each rule about a reply. Rules about
 /// settings and `COMMAND` are checked in `redis.rs`, those about events in the tests of notifications.
 #[rustfmt::skip]
-const WITNESSES: &[(&str, &str)] = &[
+const EXAMPLES: &[(&str, &str)] = &[
     ("redis-8", "GEOADD g 1 1 a; GEOPOS g a"),
     ("redis-8", "RPUSH l \"\"; SORT l"),
     ("redis-8", "SET edge 0123456789012345678901234567890123456789abcd; OBJECT ENCODING edge"),
@@ -175,8 +175,8 @@ fn listed_differences_in_replies_exist() {
         let Some(mut redis) = Redis::start_pinned(server) else {
             return;
         };
-        let witnesses = WITNESSES.iter().filter(|witness| witness.0 == server);
-        let replies = witnesses.map(|(_, lines)| {
+        let examples = EXAMPLES.iter().filter(|example| example.0 == server);
+        let replies = examples.map(|(_, lines)| {
             let mut scene = Scene::new();
             redis.reset();
             let replies = lines.split("; ").map(|line| {
@@ -196,10 +196,13 @@ fn listed_differences_in_replies_exist() {
             let is_command = subject.starts_with(|first: char| first.is_ascii_uppercase());
             let rule = Differences(vec![rule]);
             let mut replies = replies.iter();
-            let is_shown =
+            let has_example =
                 replies.any(|(line, [ours, theirs])| rule.agree(line, ours, theirs, str::eq));
             let is_checked = is_command && !subject.starts_with("EVAL");
-            assert!(is_shown || !is_checked, "{server}: nothing shows {subject}");
+            assert!(
+                has_example || !is_checked,
+                "{server}: nothing shows {subject}"
+            );
         }
     }
 }

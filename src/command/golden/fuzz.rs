@@ -11,10 +11,10 @@ use crate::keyspace::{Database, Keyspace};
 
 use super::differences::{Differences, has_diverged};
 use super::grammar::{
-    COLLECTIONS, GROUPS, LATER, NAMES, PLACES, SKETCHES, SORTS, STREAMS, STRINGS, draw, pick,
-    with_args,
+    COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, NAMES, SORTS, STREAMS,
+    STRINGS, generate, pick, with_args,
 };
-use super::later::{REDIS_8, VALKEY_9};
+use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::redis::{Connection, Redis};
 use super::{Scene, render};
 
@@ -113,48 +113,48 @@ fn without_idle(pending: &str) -> Vec<&str> {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_random_commands_on_groups_alike() {
+fn redis_matches_on_random_consumer_group_commands() {
     compare(&mut Redis::start(), GROUPS, Scene::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_random_commands_on_sketches_and_places_alike() {
+fn redis_matches_on_random_hyperloglog_and_geo_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, SKETCHES, Scene::new);
-    compare(&mut redis, PLACES, Scene::new);
+    compare(&mut redis, HYPERLOGLOGS, Scene::new);
+    compare(&mut redis, GEO, Scene::new);
 }
 
 #[test]
-fn redis_answers_random_commands_of_later_versions_alike() {
+fn redis_matches_on_random_field_expiry_and_claim_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare(&mut redis, LATER, Scene::new);
+        compare(&mut redis, FIELD_EXPIRY_AND_CLAIMS, Scene::new);
     }
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_sorts_alike() {
+fn redis_matches_on_random_sort_commands() {
     let mut redis = Redis::start();
     compare(&mut redis, SORTS, Scene::new);
-    compare(&mut redis, SORTS, || Scene::over(4));
+    compare(&mut redis, SORTS, || Scene::with_shards(4));
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_random_commands_on_strings_alike() {
+fn redis_matches_on_random_string_commands() {
     compare(&mut Redis::start(), STRINGS, Scene::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_random_commands_on_collections_alike() {
+fn redis_matches_on_random_collection_commands() {
     compare(&mut Redis::start(), COLLECTIONS, Scene::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_answers_random_commands_on_streams_alike() {
+fn redis_matches_on_random_stream_commands() {
     let mut redis = Redis::start();
     compare(&mut redis, STREAMS, Scene::new);
     // Short blocks, so that approximate trimming finds some.
@@ -178,7 +178,7 @@ pub(super) fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> 
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
-            let words = draw(&mut rng, commands);
+            let words = generate(&mut rng, commands);
             history.push(words.join(" "));
             scene.now_ms = now_ms();
             let theirs = with_args(&words, |args| redis.run(args));
@@ -209,21 +209,21 @@ pub(super) fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> 
 /// does there, and hits and misses are counted alike.
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_counts_and_sees_changes_alike() {
+fn redis_matches_on_watch_aborts_and_hit_counts() {
     let mut redis = Redis::start();
     let mut watcher = redis.connect();
-    let mut vocabularies = vec![STRINGS, COLLECTIONS, SORTS, STREAMS];
-    vocabularies.extend(redis.is("redis", 8).then_some(REDIS_8));
+    let mut grammars = vec![STRINGS, COLLECTIONS, SORTS, STREAMS];
+    grammars.extend(redis.is("redis", 8).then_some(REDIS_8));
     let known = redis.differences();
     let mut differing = BTreeMap::new();
     for seed in 0..rounds() {
         let mut rng = Rng::new(seed);
-        let commands = vocabularies[seed as usize % vocabularies.len()];
+        let commands = grammars[seed as usize % grammars.len()];
         let mut scene = Scene::new();
         redis.reset();
         let mut history = Vec::new();
         for _ in 0..100 {
-            let words = draw(&mut rng, commands);
+            let words = generate(&mut rng, commands);
             history.push(words.join(" "));
             scene.now_ms = now_ms();
             if ["SWAPDB", "XSETID"].contains(&&words[0][..]) {
@@ -306,13 +306,13 @@ fn redis_lookups(connection: &mut Connection) -> (u64, u64) {
 }
 
 #[test]
-fn reads_change_no_version_and_refusals_neither() {
+fn reads_and_failed_writes_change_no_key_version() {
     (0..200).for_each(|seed| check_versions(seed, STRINGS));
     (200..400).for_each(|seed| check_versions(seed, COLLECTIONS));
     (400..600).for_each(|seed| check_versions(seed, STREAMS));
     (600..800).for_each(|seed| check_versions(seed, GROUPS));
-    (800..900).for_each(|seed| check_versions(seed, SKETCHES));
-    (900..1000).for_each(|seed| check_versions(seed, PLACES));
+    (800..900).for_each(|seed| check_versions(seed, HYPERLOGLOGS));
+    (900..1000).for_each(|seed| check_versions(seed, GEO));
     (1000..1100).for_each(|seed| check_versions(seed, REDIS_8));
     (1100..1200).for_each(|seed| check_versions(seed, VALKEY_9));
 }
@@ -322,7 +322,7 @@ fn check_versions(seed: u64, commands: &[&str]) {
         let mut rng = Rng::new(seed);
         let mut scene = Scene::new();
         for _ in 0..100 {
-            let words = draw(&mut rng, commands);
+            let words = generate(&mut rng, commands);
             let before = versions(&scene);
             if words[0] == "SELECT" {
                 scene.db = words[1].parse().unwrap();
@@ -361,17 +361,17 @@ fn step(scene: &mut Scene, words: &[String]) -> Vec<u8> {
 
 /// Two replicas whose tables are in another order hold and answer the same.
 #[test]
-fn nothing_depends_on_the_order_of_the_table() {
+fn results_do_not_depend_on_hash_table_order() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
-        let vocabularies = [STRINGS, COLLECTIONS, STREAMS, GROUPS, SKETCHES, PLACES];
-        let commands = vocabularies[seed as usize % vocabularies.len()];
+        let grammars = [STRINGS, COLLECTIONS, STREAMS, GROUPS, HYPERLOGLOGS, GEO];
+        let commands = grammars[seed as usize % grammars.len()];
         let mut scenes = [1, 2].map(|order| Scene {
             keyspace: Keyspace::new(order),
             ..Scene::new()
         });
         for _ in 0..100 {
-            let words = draw(&mut rng, commands);
+            let words = generate(&mut rng, commands);
             let [first, second] = scenes.each_mut().map(|scene| step(scene, &words));
             assert!(
                 words[0] == "KEYS" || first == second,
@@ -384,10 +384,10 @@ fn nothing_depends_on_the_order_of_the_table() {
 }
 
 /// A key's image, expiry and version.
-type Held = (Vec<u8>, u64, u64);
+type KeyState = (Vec<u8>, u64, u64);
 
 /// What every key of every database holds.
-fn contents(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), Held> {
+fn contents(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     let databases = scene.keyspace.databases().enumerate();
     let entries = databases.flat_map(|(db, database)| {
         database.table().iter().map(move |entry| {
@@ -402,12 +402,12 @@ fn contents(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), Held> {
 
 /// Whatever sets, moves or takes away expiries: each key that has one falls due, no other does.
 #[test]
-fn what_expires_falls_due() {
+fn exactly_the_volatile_keys_become_due() {
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
         let mut scene = Scene::new();
         for _ in 0..100 {
-            step(&mut scene, &draw(&mut rng, STRINGS));
+            step(&mut scene, &generate(&mut rng, STRINGS));
             scene.now_ms += rng.below(100_000) as u64;
         }
         for db in 0..2 {

@@ -248,7 +248,7 @@ pub const GROUPS: &[&str] = &[
 ];
 
 /// What came with Redis 8: fields that expire, and more on groups.
-pub const LATER: &[&str] = &[
+pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
     "HSET k m v m v",
     "HSETNX k m v",
     "HINCRBY k m n",
@@ -287,7 +287,7 @@ pub const LATER: &[&str] = &[
 ];
 
 /// Sketches of how many elements there were, in the forms that they have.
-pub const SKETCHES: &[&str] = &[
+pub const HYPERLOGLOGS: &[&str] = &[
     "PFADD sketch m m m [m]",
     "PFADD sketch i i i i i i i i i i i i",
     "PFADD sketch i [i] [i]",
@@ -306,7 +306,7 @@ pub const SKETCHES: &[&str] = &[
 ];
 
 /// Places, where Redis finds all that there is: neither next to a pole nor at the end of the map.
-pub const PLACES: &[&str] = &[
+pub const GEO: &[&str] = &[
     "GEOADD place lon lat m lon lat m lon lat m",
     "GEOADD place [NX] [XX] [CH] lon lat m",
     "GEODIST place m m [unit]",
@@ -399,12 +399,12 @@ fn argument(rng: &mut Rng, kind: &str) -> String {
             ];
             (0..1 + rng.below(4)).map(|_| pick(rng, &parts)).collect()
         }
-        other => of_later_type(rng, other),
+        other => extended_argument(rng, other),
     }
 }
 
 /// An argument of a stream, a sketch, a place, or a field that expires.
-fn of_later_type(rng: &mut Rng, kind: &str) -> String {
+fn extended_argument(rng: &mut Rng, kind: &str) -> String {
     match kind {
         "stream" if rng.below(60) > 0 => pick(rng, &["a", "ab"]).into(),
         "stream" => pick(rng, NAMES).into(),
@@ -467,29 +467,29 @@ fn of_later_type(rng: &mut Rng, kind: &str) -> String {
 }
 
 /// A command's words.
-pub fn draw(rng: &mut Rng, commands: &[&str]) -> Vec<String> {
-    draw_with(rng, commands, argument)
+pub fn generate(rng: &mut Rng, commands: &[&str]) -> Vec<String> {
+    generate_with(rng, commands, argument)
 }
 
 /// The same with other kinds of arguments.
-pub fn draw_with(
+pub fn generate_with(
     rng: &mut Rng,
     commands: &[&str],
     argument: impl Fn(&mut Rng, &str) -> String,
 ) -> Vec<String> {
     let template = pick(rng, commands);
     let mut words = Vec::new();
-    let mut is_left_out = false;
+    let mut is_omitted = false;
     for part in template.split(' ') {
         if part.starts_with('[') {
-            is_left_out = rng.below(4) > 0;
+            is_omitted = rng.below(4) > 0;
         }
-        if !is_left_out {
+        if !is_omitted {
             let kind = part.trim_start_matches('[').trim_end_matches(']');
             words.push(argument(rng, kind));
         }
         if part.ends_with(']') {
-            is_left_out = false;
+            is_omitted = false;
         }
     }
     words

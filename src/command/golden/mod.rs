@@ -21,7 +21,7 @@ mod collections;
 pub(crate) mod differences;
 pub(crate) mod fuzz;
 pub(crate) mod grammar;
-pub(crate) mod later;
+pub(crate) mod newer_commands;
 mod propagation;
 pub(crate) mod redis;
 mod render;
@@ -59,7 +59,7 @@ pub(crate) struct Scene {
     /// What the last command changed.
     pub changes: Vec<Change>,
     /// What replicas of Redis are told of it.
-    pub passed: Propagated,
+    pub propagated: Propagated,
 }
 
 /// The keyspace of every shard.
@@ -68,13 +68,13 @@ fn keyspaces(scene: &Scene) -> impl Iterator<Item = &Keyspace> {
 }
 
 impl Listener for Vec<Change> {
-    fn asked(&self) -> Events {
+    fn wanted_events(&self) -> Events {
         Events::ALL
     }
 
     fn changed(
         &mut self,
-        _at: crate::command::At,
+        _at: crate::command::ChangeOrigin,
         _spec: &Spec,
         _args: Args<'_>,
         changes: Vec<Change>,
@@ -97,7 +97,7 @@ impl Scene {
             shard: 0,
             shards: 1,
             changes: Vec::new(),
-            passed: Propagated::default(),
+            propagated: Propagated::default(),
         }
     }
 
@@ -110,10 +110,13 @@ impl Scene {
     }
 
     /// The same commands over several shards, each as one inside another: a queued one, or a script's.
-    pub fn over(shards: usize) -> Scene {
+    pub fn with_shards(shards: usize) -> Scene {
         let others = (1..shards).map(|_| Keyspace::new(1));
         Scene {
-            others: [Keyspace::elsewhere()].into_iter().chain(others).collect(),
+            others: [Keyspace::placeholder()]
+                .into_iter()
+                .chain(others)
+                .collect(),
             shards,
             ..Scene::new()
         }
@@ -123,17 +126,17 @@ impl Scene {
     pub fn run(&mut self, args: Args<'_>) -> Vec<u8> {
         self.version += 1;
         self.changes.clear();
-        let (mut revised, mut sink) = (None, ChangeSink::default());
+        let (mut changed_catalog, mut sink) = (None, ChangeSink::default());
         let mut context = Context {
             keyspace: &mut self.keyspace,
             others: &mut self.others,
             catalog: &self.catalog,
-            revised: &mut revised,
+            changed_catalog: &mut changed_catalog,
             user: None,
             sink: &mut sink,
             db: self.db,
             now_ms: self.now_ms,
-            keys_ms: if self.is_from_source { 0 } else { self.now_ms },
+            expiry_cutoff_ms: if self.is_from_source { 0 } else { self.now_ms },
             version: self.version,
             rng: &mut Rng::new(self.version),
             shard: self.shard,
@@ -141,10 +144,10 @@ impl Scene {
             resp3: self.protocol == Protocol::Resp3,
             is_memory_full: false,
             is_legacy: false,
-            publishes: true,
+            is_origin: true,
             in_script: false,
             reply_bytes_max: None,
-            census: None,
+            subscriber_counts: None,
         };
         let reply = match command(args) {
             Err(error) => Reply::Error(error),
@@ -153,8 +156,8 @@ impl Scene {
             }
             Ok(spec) => run_owned(spec, &mut context, args, &mut self.changes),
         };
-        self.catalog = revised.unwrap_or_else(|| self.catalog.clone());
-        self.passed = sink.passed;
+        self.catalog = changed_catalog.unwrap_or_else(|| self.catalog.clone());
+        self.propagated = sink.propagated;
         let mut bytes = Vec::new();
         encode(&reply, self.protocol, &mut bytes);
         bytes
@@ -167,7 +170,7 @@ impl Scene {
     }
 
     /// Follows a directive.
-    fn direct(&mut self, directive: &str) {
+    fn apply_directive(&mut self, directive: &str) {
         let (name, value) = directive.split_once(' ').expect("a directive has a value");
         let value: u64 = value.parse().expect("the value is a number");
         match name {
@@ -202,21 +205,21 @@ fn words(line: &str) -> Decoder {
 
 /// A line of a script that is no reply.
 enum Step<'s> {
-    Say,
-    Direct(&'s str),
+    Comment,
+    Directive(&'s str),
     Command { line: &'s str, comparable: bool },
 }
 
 fn steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
     script.lines().filter_map(|line| {
         let step = match line.split_at_checked(1) {
-            None => Step::Say,
-            Some(("#", _)) => Step::Say,
-            Some(("!", directive)) => Step::Direct(directive),
+            None => Step::Comment,
+            Some(("#", _)) => Step::Comment,
+            Some(("!", directive)) => Step::Directive(directive),
             // A set or a push as a reply begins with the same mark, but with no blank behind it.
-            Some((mark @ (">" | "~"), command)) if command.starts_with(' ') => Step::Command {
+            Some((prefix @ (">" | "~"), command)) if command.starts_with(' ') => Step::Command {
                 line: command.trim_start(),
-                comparable: mark == ">",
+                comparable: prefix == ">",
             },
             Some(_) => return None,
         };
@@ -231,8 +234,8 @@ fn play(script: &str, mut scene: Scene) -> String {
         played.push_str(line);
         played.push('\n');
         match step {
-            Step::Say => {}
-            Step::Direct(directive) => scene.direct(directive),
+            Step::Comment => {}
+            Step::Directive(directive) => scene.apply_directive(directive),
             Step::Command { line, .. } => {
                 played.push_str(&render::reply(&scene.run_line(line)));
                 played.push('\n');
@@ -261,19 +264,19 @@ fn scripts() -> Vec<PathBuf> {
     found
 }
 
-/// Where a script, as written and as played, differs first; lines of commands that `is_free` names may.
+/// Where a script, as written and as played, differs first; lines of commands that `may_differ` names may.
 fn difference(
     path: &Path,
     script: &str,
     played: &str,
-    is_free: impl Fn(&str) -> bool,
+    may_differ: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let mut command = "";
     for (number, (want, have)) in script.lines().zip(played.lines()).enumerate() {
         if let Some(line) = want.strip_prefix(['>', '~']) {
             command = line.trim_start().split(' ').next().unwrap_or_default();
         }
-        if want != have && !is_free(command) {
+        if want != have && !may_differ(command) {
             return Some(format!(
                 "{}:{}\n  written {want}\n  played  {have}",
                 path.display(),
@@ -285,7 +288,7 @@ fn difference(
 }
 
 #[test]
-fn golden_scripts_play_as_written() {
+fn golden_scripts_give_the_recorded_replies() {
     let update = std::env::var_os("GOLDEN_UPDATE").is_some();
     let mut differing = Vec::new();
     for path in scripts() {
@@ -308,18 +311,18 @@ fn golden_scripts_play_as_written() {
 /// Every command inside another one, as a transaction or a script runs it, with its keys on several
 /// shards.
 #[test]
-fn golden_scripts_play_alike_over_shards() {
+fn golden_scripts_give_the_same_replies_on_several_shards() {
     // What is drawn by chance, or follows the order of the table.
-    let is_free = |command: &str| {
-        let drawn = ["SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"];
-        drawn.contains(&command) || ["SCAN", "RANDOMKEY"].contains(&command)
+    let may_differ = |command: &str| {
+        let random = ["SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"];
+        random.contains(&command) || ["SCAN", "RANDOMKEY"].contains(&command)
     };
     let mut differing = Vec::new();
     for path in scripts() {
         let script = fs::read_to_string(&path).expect("a script is text");
         for shards in [2, 5] {
-            let played = play(&script, Scene::over(shards));
-            differing.extend(difference(&path, &script, &played, is_free));
+            let played = play(&script, Scene::with_shards(shards));
+            differing.extend(difference(&path, &script, &played, may_differ));
         }
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));

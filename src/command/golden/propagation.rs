@@ -7,16 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clock::now_ms;
 use crate::command::Rng;
-use crate::command::families::keys::dumped_as;
+use crate::command::families::keys::dump_payload_as;
 use crate::keyspace::Propagated;
-use crate::rdb::{Form, Receiver, read_value, unseal};
+use crate::rdb::{RdbFormat, Receiver, read_value, unseal};
 use crate::resp::{Args, Decoder};
 
-use super::grammar::{COLLECTIONS, GROUPS, PLACES, SKETCHES, STREAMS, STRINGS, draw, with_args};
-use super::later::{REDIS_8, VALKEY_9};
+use super::grammar::{
+    COLLECTIONS, GEO, GROUPS, HYPERLOGLOGS, STREAMS, STRINGS, generate, with_args,
+};
+use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::redis::Redis;
-use super::replica::texts;
-use super::streams::{REFERENCES, WINDOWS};
+use super::replica::canonical_form;
+use super::streams::{IDEMPOTENCY, REFERENCES};
 use super::{Scene, changes, fuzz, render};
 
 /// Sorted sets whose order by score, by member and by insertion all differ.
@@ -36,7 +38,7 @@ const MIXED_SCORES: &[&str] = &[
 /// The value and the expiry of a key.
 fn state(scene: &Scene, db: u8, key: &[u8]) -> Option<(Vec<String>, u64)> {
     let entry = scene.keyspace.db(db.into()).peek(key, 0)?;
-    let texts = texts(entry).into_iter();
+    let texts = canonical_form(entry).into_iter();
     let texts = texts.map(|text| text.escape_ascii().to_string());
     Some((texts.collect(), entry.expires_at_ms()))
 }
@@ -65,8 +67,8 @@ impl Replica {
     }
 
     /// Runs what the last command propagated, and compares the keys that it changed.
-    fn follow(&mut self, scene: &Scene) -> Result<(), String> {
-        for (db, bytes) in scene.passed.mutation_at(0) {
+    fn replay(&mut self, scene: &Scene) -> Result<(), String> {
+        for (db, bytes) in scene.propagated.mutation_at(0) {
             let mut decoder = Decoder::default();
             decoder.decode(bytes).expect("a request");
             let args = Args::new(bytes, decoder.spans());
@@ -106,15 +108,15 @@ impl Replica {
 fn for_unknown_redis(payload: &[u8]) -> Vec<u8> {
     let (content, dialect) = unseal(payload).expect("a payload");
     let value = read_value(content, dialect, &Default::default()).expect("a value");
-    dumped_as(value.view(), Form::For(Receiver::UnknownRedis))
+    dump_payload_as(value.view(), RdbFormat::For(Receiver::UnknownRedis))
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_holds_the_same_after_each_propagated_command() {
+fn redis_has_equal_data_after_each_propagated_command() {
     let mut replica = Replica(Redis::start(), 0);
     // A key that expires during the test would vanish from Redis alone: it is no real replica.
-    let rest = changes::REST.iter().copied();
+    let rest = changes::OTHER_WRITES.iter().copied();
     let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
     let rest: Vec<&str> = rest.collect();
     // Redis 7.0 has no field expiry.
@@ -129,10 +131,10 @@ fn redis_holds_the_same_after_each_propagated_command() {
         COLLECTIONS,
         STREAMS,
         GROUPS,
-        SKETCHES,
-        PLACES,
+        HYPERLOGLOGS,
+        GEO,
         &rest,
-        &[REFERENCES, WINDOWS].concat(),
+        &[REFERENCES, IDEMPOTENCY].concat(),
     ];
     let mut differing = BTreeMap::new();
     for seed in 0..fuzz::rounds() {
@@ -140,14 +142,14 @@ fn redis_holds_the_same_after_each_propagated_command() {
         scene.now_ms = now_ms();
         replica.0.run_line("FLUSHALL");
         for _ in 0..100 {
-            let words = draw(&mut rng, grammars[seed as usize % grammars.len()]);
+            let words = generate(&mut rng, grammars[seed as usize % grammars.len()]);
             if words[0] == "SELECT" {
                 scene.db = words[1].parse().unwrap();
                 continue;
             }
             with_args(&words, |args| scene.run(args));
-            if let Err(why) = replica.follow(&scene) {
-                let report = format!("seed {seed}: {words:?}\n  {why}");
+            if let Err(reason) = replica.replay(&scene) {
+                let report = format!("seed {seed}: {words:?}\n  {reason}");
                 differing.entry(words[0].clone()).or_insert(report);
                 break;
             }
@@ -168,7 +170,7 @@ fn a_lexical_range_is_propagated_verbatim_only_where_all_scores_are_equal() {
                 scene.run_line(&format!("ZADD key {score} {member}"));
             }
             scene.run_line("ZREMRANGEBYLEX key - +");
-            let (_, sent) = scene.passed.mutation_at(0).next().unwrap();
+            let (_, sent) = scene.propagated.mutation_at(0).next().unwrap();
             let is_verbatim = String::from_utf8_lossy(sent).contains("zremrangebylex");
             assert_eq!(is_verbatim, odd.is_none(), "{count} members, {odd:?}");
         }

@@ -94,7 +94,7 @@ impl Redis {
     }
 
     /// Whether it has what a script is about.
-    fn plays(&mut self, script: &str) -> bool {
+    fn supports(&mut self, script: &str) -> bool {
         let mut wanted = script.lines().filter_map(|line| {
             let (name, version) = line.strip_prefix('!')?.split_once(' ')?;
             let is_server = matches!(name, "redis" | "valkey");
@@ -174,22 +174,22 @@ impl Drop for Redis {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_plays_the_golden_scripts_alike() {
+fn redis_matches_on_the_golden_scripts() {
     let mut redis = Redis::start();
     let known = redis.differences();
     let mut differing = Vec::new();
     for path in scripts() {
         let script = fs::read_to_string(&path).expect("a script is text");
-        if script.lines().any(|line| line.starts_with("!now")) || !redis.plays(&script) {
+        if script.lines().any(|line| line.starts_with("!now")) || !redis.supports(&script) {
             continue;
         }
         redis.reset();
         let mut scene = Scene::new();
         for (_, step) in steps(&script) {
             match step {
-                Step::Say => {}
-                Step::Direct(directive) => {
-                    scene.direct(directive);
+                Step::Comment => {}
+                Step::Directive(directive) => {
+                    scene.apply_directive(directive);
                     match directive.split_once(' ') {
                         Some(("advance", ms)) => {
                             std::thread::sleep(Duration::from_millis(ms.parse().unwrap()));
@@ -227,7 +227,7 @@ fn redis_plays_the_golden_scripts_alike() {
 }
 
 /// The words between the brackets that follow `start`, sorted.
-fn words_behind(text: &str, start: &str) -> Vec<String> {
+fn words_after(text: &str, start: &str) -> Vec<String> {
     let (_, rest) = text.split_once(start).unwrap_or_default();
     let inside = rest.split(']').next().unwrap_or_default();
     let mut words: Vec<String> = inside
@@ -261,7 +261,7 @@ const EXTENDED: [&str; 3] = ["wait", "zrank", "zrevrank"];
 /// and flags.
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_describes_its_commands_alike() {
+fn redis_matches_on_command_metadata() {
     let mut redis = Redis::start();
     let known = redis.differences();
     let mut differing = Vec::new();
@@ -285,7 +285,7 @@ fn redis_describes_its_commands_alike() {
         let head = format!("[[\"{}\", :{}, [", spec.name, spec.arity);
         let flags = names_of(spec.flags.0, &Flags::NAMES);
         // `skip_slowlog` and `no_async_loading` say nothing here.
-        let mut theirs = words_behind(&info, &head);
+        let mut theirs = words_after(&info, &head);
         theirs.retain(|flag| Flags::NAMES.contains(&flag.as_str()));
         // Until 7.2 scripts could not call what may wait.
         theirs.retain(|flag| flag != "noscript" || !spec.flags.has(Flags::BLOCKING));
@@ -296,7 +296,7 @@ fn redis_describes_its_commands_alike() {
             ("arity", info.starts_with(&head)),
             ("keys", info.contains(&range)),
             ("flags", theirs == flags),
-            ("categories", words_behind(&info, &range) == categories),
+            ("categories", words_after(&info, &range) == categories),
             ("since", docs.contains(&since)),
         ] {
             // A difference that is listed has to exist.

@@ -10,7 +10,7 @@ use crate::value::{StreamId, ValueRef};
 use super::{Scene, keyspaces};
 
 /// What a key holds, in texts that do not depend on how it came about; and its expiry.
-type Held = (Vec<Vec<u8>>, u64);
+type KeyState = (Vec<Vec<u8>>, u64);
 
 /// A replica of a [`Scene`].
 pub struct Replica(Scene);
@@ -24,20 +24,20 @@ impl Replica {
     ///
     /// # Panics
     /// When it is refused something, when Redis 7 does not know it, or when it does not hold the same behind it.
-    pub fn follow(&mut self, scene: &Scene, command: &[Vec<u8>]) {
-        let shown = |words: &[Vec<u8>]| -> Vec<String> {
+    pub fn replay(&mut self, scene: &Scene, command: &[Vec<u8>]) {
+        let escaped = |words: &[Vec<u8>]| -> Vec<String> {
             let words = words.iter();
             words.map(|word| word.escape_ascii().to_string()).collect()
         };
-        let mut told = Vec::new();
-        for (db, bytes) in scene.passed.mutation_at(0) {
+        let mut propagated = Vec::new();
+        for (db, bytes) in scene.propagated.mutation_at(0) {
             let mut decoder = Decoder::default();
             assert_eq!(decoder.decode(bytes), Ok(Decoded::Request(bytes.len())));
             let args = Args::new(bytes, decoder.spans());
             if args.get(0) == Propagated::LOSSLESS {
                 continue;
             }
-            told.push(args.iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>());
+            propagated.push(args.iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>());
             let spec = resolve(args).expect("a command of the table");
             let since: Vec<u32> = spec
                 .since
@@ -51,45 +51,52 @@ impl Replica {
             );
             // Who reads all the time would have all of the stream sent each time.
             let is_read = command[0].eq_ignore_ascii_case(b"xreadgroup");
-            assert!(!is_read || spec.name != "restore", "{:?}", shown(command));
+            assert!(!is_read || spec.name != "restore", "{:?}", escaped(command));
             // For what its source tells it, nothing is past its expiry. Consumers have their own times.
-            let is_of_stream = spec.name.starts_with('x');
-            (self.0.db, self.0.now_ms) = (db.into(), if is_of_stream { scene.now_ms } else { 0 });
+            let is_stream_command = spec.name.starts_with('x');
+            (self.0.db, self.0.now_ms) =
+                (db.into(), if is_stream_command { scene.now_ms } else { 0 });
             let reply = self.0.run(args);
             assert!(
                 !reply.starts_with(b"-"),
                 "{:?}: {:?}: {}",
-                shown(command),
-                told.iter().map(|one| shown(one)).collect::<Vec<_>>(),
+                escaped(command),
+                propagated
+                    .iter()
+                    .map(|one| escaped(one))
+                    .collect::<Vec<_>>(),
                 reply.escape_ascii()
             );
         }
-        let (ours, theirs) = (held(scene), held(&self.0));
+        let (ours, theirs) = (key_states(scene), key_states(&self.0));
         for key in ours.keys().chain(theirs.keys()) {
             assert_eq!(
                 ours.get(key),
                 theirs.get(key),
                 "{key:?} behind {:?}, told as {:?}",
-                shown(command),
-                told.iter().map(|one| shown(one)).collect::<Vec<_>>()
+                escaped(command),
+                propagated
+                    .iter()
+                    .map(|one| escaped(one))
+                    .collect::<Vec<_>>()
             );
         }
     }
 }
 
-fn held(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), Held> {
+fn key_states(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     let databases = keyspaces(scene).flat_map(|keyspace| keyspace.databases().enumerate());
     let entries = databases.flat_map(|(db, database)| {
         let entries = database.table().iter();
         entries.map(move |entry| {
             let key = (db, entry.key().to_vec());
-            (key, (texts(entry), entry.expires_at_ms()))
+            (key, (canonical_form(entry), entry.expires_at_ms()))
         })
     });
     entries.collect()
 }
 
-pub fn texts(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
+pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
     let pair = |one: &[u8], other: &[u8]| [one, b"\0", other].concat();
     let mut texts: Vec<Vec<u8>> = match entry.value() {
         ValueRef::String(string) => vec![string.as_bytes().into_owned()],
@@ -127,9 +134,9 @@ pub fn texts(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
             }
             return texts;
         }
-        ValueRef::Custom(own) => {
+        ValueRef::Custom(custom) => {
             let mut bytes = Vec::new();
-            own.write(&mut bytes);
+            custom.write(&mut bytes);
             vec![bytes]
         }
     };

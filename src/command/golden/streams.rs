@@ -10,11 +10,11 @@ use crate::command::Rng;
 use crate::resp::{Args, Decoded, Decoder};
 
 use super::fuzz::rounds;
-use super::grammar::{draw, draw_with, pick, with_args};
+use super::grammar::{generate, generate_with, pick, with_args};
 use super::redis::Redis;
 use super::{Scene, render};
 
-/// Trimming with regard to groups, and released entries. For [`draw`].
+/// Trimming with regard to groups, and released entries. For [`generate`].
 pub const REFERENCES: &[&str] = &[
     "XADD a 99-* x y",
     "XADD a 99-* x y",
@@ -49,8 +49,8 @@ pub const REFERENCES: &[&str] = &[
     "XRANGE a - +",
 ];
 
-/// Writes about producers whose effect does not depend on the clock. For [`draw`].
-pub const WINDOWS: &[&str] = &[
+/// Writes about producers whose effect does not depend on the clock. For [`generate`].
+pub const IDEMPOTENCY: &[&str] = &[
     "XCFGSET a IDMP-MAXSIZE n [IDMP-DURATION t]",
     "XIDMPRECORD a consumer i 99-1",
     "COPY a ab REPLACE",
@@ -84,8 +84,8 @@ const PRODUCERS: &[&str] = &[
     "COPY key key REPLACE",
 ];
 
-fn of_producers(rng: &mut Rng) -> Vec<String> {
-    draw_with(rng, PRODUCERS, |rng, kind| match kind {
+fn producer_command(rng: &mut Rng) -> Vec<String> {
+    generate_with(rng, PRODUCERS, |rng, kind| match kind {
         "key" => pick(rng, &["a", "a", "a", "ab"]).into(),
         "name" => pick(rng, &["p", "p", "p", "q", "q", "7", ""]).into(),
         "count" => rng.below(5).to_string(),
@@ -97,9 +97,9 @@ fn of_producers(rng: &mut Rng) -> Vec<String> {
 type Grammar = fn(&mut Rng) -> Vec<String>;
 
 const GRAMMARS: [Grammar; 3] = [
-    of_producers,
-    |rng| draw(rng, REFERENCES),
-    |rng| draw(rng, CLAIMS),
+    producer_command,
+    |rng| generate(rng, REFERENCES),
+    |rng| generate(rng, CLAIMS),
 ];
 
 /// A rendered reply without times, the radix tree, and the fields that are left out here while they have their
@@ -113,7 +113,7 @@ fn comparable(command: &str, reply: &[u8]) -> String {
     let text = DEFAULTS.iter();
     let text = text.fold(render::reply(reply), |text, one| text.replace(one, ""));
     let items: Vec<&str> = text.split(", ").collect();
-    let shown = items.iter().enumerate().map(|(at, item)| {
+    let normalized = items.iter().enumerate().map(|(at, item)| {
         let number = item
             .strip_prefix(':')
             .map(|item| item.trim_end_matches(']'));
@@ -130,7 +130,7 @@ fn comparable(command: &str, reply: &[u8]) -> String {
             false => item.to_string(),
         }
     });
-    shown.collect::<Vec<_>>().join(", ")
+    normalized.collect::<Vec<_>>().join(", ")
 }
 
 const STATE: &str = "XINFO STREAM a FULL COUNT 0";
@@ -140,7 +140,7 @@ fn state(reply: Vec<u8>) -> String {
 }
 
 /// Empties the server, and makes a scene with the same size of blocks.
-fn begin(redis: &mut Redis, seed: u64) -> Scene {
+fn start_round(redis: &mut Redis, seed: u64) -> Scene {
     let (name, entries) = ("stream-node-max-entries", ["3", "100"][seed as usize % 2]);
     redis.reset();
     redis.run_line(&format!("CONFIG SET {name} {entries}"));
@@ -159,7 +159,7 @@ fn bulk(reply: &[u8]) -> Option<&[u8]> {
 }
 
 /// Runs up to 100 commands on both sides, those that `is_wanted`, and compares each reply and the state after it.
-fn play(
+fn compare_round(
     redis: &mut Redis,
     scene: &mut Scene,
     grammar: Grammar,
@@ -189,15 +189,17 @@ fn play(
 }
 
 #[test]
-fn redis_8_answers_random_stream_commands_alike_and_exchanges_dumps() {
+fn redis_8_matches_on_random_stream_commands_and_exchanges_dumps() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {
         return;
     };
     let rounds = rounds().div_ceil(20).max(4);
     let (mut differing, mut exchanged) = (BTreeMap::new(), 0);
     for (seed, grammar) in (0..rounds).flat_map(|seed| GRAMMARS.map(|one| (seed, one))) {
-        let mut scene = begin(&mut redis, seed);
-        if let Err((command, report)) = play(&mut redis, &mut scene, grammar, seed, |_| true) {
+        let mut scene = start_round(&mut redis, seed);
+        if let Err((command, report)) =
+            compare_round(&mut redis, &mut scene, grammar, seed, |_| true)
+        {
             differing.entry(command).or_insert(report);
             continue;
         }
@@ -225,7 +227,9 @@ fn redis_8_answers_random_stream_commands_alike_and_exchanges_dumps() {
         // Iids and the order of released entries show only in further commands.
         // A restored stream has other blocks here, on which these trims depend.
         let is_wanted = |line: &str| !line.contains('~') && !line.contains("ACKED");
-        if let Err((command, report)) = play(&mut redis, &mut scene, grammar, seed + 1, is_wanted) {
+        if let Err((command, report)) =
+            compare_round(&mut redis, &mut scene, grammar, seed + 1, is_wanted)
+        {
             differing
                 .entry(command)
                 .or_insert(format!("after RESTORE, {report}"));
@@ -287,7 +291,7 @@ fn redis_8_is_replayed_from_its_aof() {
     redis.run_line("CONFIG SET aof-use-rdb-preamble no appendfsync always");
     for seed in 0..6 {
         let (mut rng, grammar) = (Rng::new(seed), GRAMMARS[seed as usize / 4 * 2]);
-        let mut replica = begin(&mut redis, 2 * seed);
+        let mut replica = start_round(&mut redis, 2 * seed);
         replica.is_from_source = true;
         for step in 0..150 {
             if step == 50 {

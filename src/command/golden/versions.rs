@@ -7,7 +7,7 @@ use super::grammar::with_args;
 use super::{Scene, render};
 
 const SYNTAX: &str = "-ERR syntax error";
-const LATEST: &str = ":9223372036854775807";
+const MAX_EXPIRY: &str = ":9223372036854775807";
 
 fn run(scene: &mut Scene, line: &str) -> String {
     render::reply(&scene.run_line(line))
@@ -73,14 +73,14 @@ fn restore(scene: &mut Scene, ttl: &str, content: &[u8]) -> String {
 }
 
 #[test]
-fn an_expiry_that_overflowed_at_version_1_reads_as_the_latest_afterwards() {
-    let (ttl, string) = (&LATEST[1..], b"\x00\x01v");
+fn an_expiry_that_overflowed_at_version_1_saturates_at_version_2() {
+    let (ttl, string) = (&MAX_EXPIRY[1..], b"\x00\x01v");
     let mut scene = Scene::at_version(version::FIRST);
     assert_eq!(restore(&mut scene, ttl, string), "+OK");
     assert_eq!(run(&mut scene, "PEXPIRETIME k"), ":-9223370336854775809");
     assert_eq!(run(&mut scene, "EXPIRE k 100 LT"), ":0");
     scene.catalog = Catalog::at_version(version::SECOND).into();
-    assert_eq!(run(&mut scene, "PEXPIRETIME k"), LATEST);
+    assert_eq!(run(&mut scene, "PEXPIRETIME k"), MAX_EXPIRY);
     assert_eq!(run(&mut scene, "EXPIRE k 100 GT"), ":0");
     assert_eq!(run(&mut scene, "EXPIRE k 100 LT"), ":1");
     let refused = "-ERR invalid expire time in 'restore' command";
@@ -88,7 +88,7 @@ fn an_expiry_that_overflowed_at_version_1_reads_as_the_latest_afterwards() {
     assert_eq!(run(&mut scene, "TTL k"), ":100");
     let longest = (i64::MAX as u64 - scene.now_ms).to_string();
     assert_eq!(restore(&mut scene, &longest, string), "+OK");
-    assert_eq!(run(&mut scene, "PEXPIRETIME k"), LATEST);
+    assert_eq!(run(&mut scene, "PEXPIRETIME k"), MAX_EXPIRY);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_field_expiry_that_overflows_is_refused_from_version_2() {
     assert_eq!(run(&mut scene, "HPEXPIRETIME k FIELDS 1 f"), "[:-1]");
     scene.catalog = Catalog::at_version(version::SECOND).into();
     let time = run(&mut scene, "HPEXPIRETIME k FIELDS 1 f");
-    assert_eq!(time, format!("[{LATEST}]"));
+    assert_eq!(time, format!("[{MAX_EXPIRY}]"));
     assert_eq!(run(&mut scene, "HEXPIRE k 100 LT FIELDS 1 f"), "[:1]");
     assert_eq!(restore(&mut scene, "0", &hash), "-ERR Bad data format");
 }

@@ -24,17 +24,17 @@ use resolver::{PORT, Resolver};
 /// SRV targets that are resolved at once, each on a thread: all members of the largest cluster.
 const PARALLEL_LOOKUPS: usize = 32;
 
-pub struct Names {
+pub struct DnsSource {
     name: String,
     server: Option<SocketAddr>,
     /// The SRV targets that had no address at the last poll. A change is logged.
     unresolved: Vec<String>,
 }
 
-impl Names {
+impl DnsSource {
     /// # Errors
     /// The name or the server's address is invalid.
-    pub fn new(text: &str) -> Result<Names, String> {
+    pub fn new(text: &str) -> Result<DnsSource, String> {
         let (name, server) = match text.split_once('@') {
             Some((name, server)) => (name, Some(server)),
             None => (text, None),
@@ -46,15 +46,15 @@ impl Names {
                 .map_err(|_| "invalid name server: expected an IP address, with an optional port")
         });
         let server = server.transpose()?;
-        query::question(name, A)?;
-        Ok(Names {
+        query::encode_query(name, A)?;
+        Ok(DnsSource {
             name: name.to_string(),
             server,
             unresolved: Vec::new(),
         })
     }
 
-    fn look_with(&mut self, mut resolver: Resolver) -> Result<Vec<String>, String> {
+    fn resolve_with(&mut self, mut resolver: Resolver) -> Result<Vec<String>, String> {
         if let Some(server) = self.server {
             // It may know nothing of this machine's domains, so it gets the name as written first.
             (resolver.servers, resolver.ndots) = (vec![server], 0);
@@ -74,8 +74,8 @@ impl Names {
         let (mut found, mut unresolved, mut failure) = (Vec::new(), Vec::new(), None);
         for chunk in targets.chunks(PARALLEL_LOOKUPS) {
             for ((host, port), result) in chunk.iter().zip(self.resolve_all(&resolver, chunk)) {
-                let addresses = result.unwrap_or_else(|why| {
-                    failure.get_or_insert(why);
+                let addresses = result.unwrap_or_else(|reason| {
+                    failure.get_or_insert(reason);
                     Vec::new()
                 });
                 if addresses.is_empty() {
@@ -93,7 +93,7 @@ impl Names {
         }
         self.unresolved = unresolved;
         match failure {
-            Some(why) if found.is_empty() => Err(why),
+            Some(reason) if found.is_empty() => Err(reason),
             _ => Ok(found),
         }
     }
@@ -131,8 +131,8 @@ impl Names {
     }
 }
 
-impl Discover for Names {
+impl Discover for DnsSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
-        self.look_with(Resolver::system())
+        self.resolve_with(Resolver::system())
     }
 }

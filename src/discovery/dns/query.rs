@@ -11,7 +11,7 @@ pub const AAAA: u16 = 28;
 pub const SRV: u16 = 33;
 
 /// Bytes of a UDP response; a longer one is fetched over TCP.
-const ANSWER_BYTES: usize = 4096;
+const UDP_RESPONSE_BYTES: usize = 4096;
 
 const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 253;
@@ -20,7 +20,7 @@ const NAME_BYTES_MAX: usize = 253;
 const OPT_BYTES: usize = 11;
 
 /// How long a server may take before it is asked again, or the next one.
-const TRY: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Response codes: FORMERR and NXDOMAIN.
 const FORMAT_ERROR: u8 = 1;
@@ -41,64 +41,64 @@ pub enum Record {
 ///
 /// # Errors
 /// The server is silent, or reports a failure.
-pub fn ask(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, String> {
+pub fn lookup(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, String> {
     let text = |error: io::Error| match error.kind() {
         ErrorKind::WouldBlock => "timed out".to_string(),
         _ => error.to_string(),
     };
-    let mut question = question(name, kind)?;
-    let mut answer = over_udp(server, &question).map_err(text)?;
-    if answer[3] & 15 == FORMAT_ERROR {
+    let mut query = encode_query(name, kind)?;
+    let mut response = over_udp(server, &query).map_err(text)?;
+    if response[3] & 15 == FORMAT_ERROR {
         // A server without EDNS (RFC 6891, 7).
-        question.truncate(question.len() - OPT_BYTES);
-        question[11] = 0;
-        answer = over_udp(server, &question).map_err(text)?;
+        query.truncate(query.len() - OPT_BYTES);
+        query[11] = 0;
+        response = over_udp(server, &query).map_err(text)?;
     }
-    let is_truncated = answer[2] & 2 != 0;
+    let is_truncated = response[2] & 2 != 0;
     if is_truncated {
-        answer = over_tcp(server, &question).map_err(text)?;
+        response = over_tcp(server, &query).map_err(text)?;
     }
-    read(&answer, &question, kind)
+    parse_response(&response, &query, kind)
 }
 
 /// Returns at least a header. Datagrams that answer another query are ignored.
-fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let own: SocketAddr = match server {
+fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let local: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
-    let socket = UdpSocket::bind(own)?;
+    let socket = UdpSocket::bind(local)?;
     socket.connect(server)?;
-    socket.send(question)?;
-    let (begun, mut answer) = (Instant::now(), vec![0; ANSWER_BYTES]);
+    socket.send(query)?;
+    let (started, mut response) = (Instant::now(), vec![0; UDP_RESPONSE_BYTES]);
     loop {
-        let left = TRY.saturating_sub(begun.elapsed());
-        if left.is_zero() {
+        let remaining = ATTEMPT_TIMEOUT.saturating_sub(started.elapsed());
+        if remaining.is_zero() {
             return Err(ErrorKind::WouldBlock.into());
         }
-        socket.set_read_timeout(Some(left))?;
-        let length = socket.recv(&mut answer)?;
-        if is_response(&answer[..length], question) {
-            answer.truncate(length);
-            return Ok(answer);
+        socket.set_read_timeout(Some(remaining))?;
+        let length = socket.recv(&mut response)?;
+        if is_response(&response[..length], query) {
+            response.truncate(length);
+            return Ok(response);
         }
     }
 }
 
-fn over_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&server, TRY)?;
+fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server, ATTEMPT_TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    let length = (question.len() as u16).to_be_bytes();
-    stream.write_all(&[&length[..], question].concat())?;
+    let length = (query.len() as u16).to_be_bytes();
+    stream.write_all(&[&length[..], query].concat())?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; u16::from_be_bytes(length).into()];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 /// A question (RFC 1035, 4.1), with an id that a stranger cannot guess.
-pub fn question(name: &str, kind: u16) -> Result<Vec<u8>, String> {
+pub fn encode_query(name: &str, kind: u16) -> Result<Vec<u8>, String> {
     let id: u16 = rand::random();
     // Recursion is desired; one question; one record more, which says how long an answer may be.
     let mut bytes = id.to_be_bytes().to_vec();
@@ -117,51 +117,51 @@ pub fn question(name: &str, kind: u16) -> Result<Vec<u8>, String> {
     bytes.extend(kind.to_be_bytes());
     bytes.extend([0, 1]);
     bytes.extend([0, 0, 41]);
-    bytes.extend((ANSWER_BYTES as u16).to_be_bytes());
+    bytes.extend((UDP_RESPONSE_BYTES as u16).to_be_bytes());
     bytes.extend([0; 6]);
     Ok(bytes)
 }
 
 /// Whether a message has the id of the query, and repeats its question (RFC 5452, 9.1). An error may omit that.
-fn is_response(answer: &[u8], question: &[u8]) -> bool {
-    let Some((header, rest)) = answer.split_first_chunk::<HEADER_BYTES>() else {
+fn is_response(response: &[u8], query: &[u8]) -> bool {
+    let Some((header, rest)) = response.split_first_chunk::<HEADER_BYTES>() else {
         return false;
     };
-    let options_bytes = usize::from(question[11]) * OPT_BYTES;
-    let asked = &question[HEADER_BYTES..question.len() - options_bytes];
-    let repeated = rest.get(..asked.len());
-    let is_same =
-        header[4..6] == [0, 0] || repeated.is_some_and(|one| one.eq_ignore_ascii_case(asked));
-    header[..2] == question[..2] && header[2] & 0x80 != 0 && is_same
+    let options_bytes = usize::from(query[11]) * OPT_BYTES;
+    let question_section = &query[HEADER_BYTES..query.len() - options_bytes];
+    let repeated = rest.get(..question_section.len());
+    let is_same = header[4..6] == [0, 0]
+        || repeated.is_some_and(|one| one.eq_ignore_ascii_case(question_section));
+    header[..2] == query[..2] && header[2] & 0x80 != 0 && is_same
 }
 
 /// What an answer says of the kind that was asked for.
-fn read(answer: &[u8], question: &[u8], kind: u16) -> Result<Vec<Record>, String> {
-    let cut = || "truncated DNS response".to_string();
-    if !is_response(answer, question) {
+fn parse_response(response: &[u8], query: &[u8], kind: u16) -> Result<Vec<Record>, String> {
+    let truncated = || "truncated DNS response".to_string();
+    if !is_response(response, query) {
         return Err("DNS response does not match the query".into());
     }
-    match answer.get(3).map(|code| code & 15) {
+    match response.get(3).map(|code| code & 15) {
         Some(0) => {}
         Some(NO_NAME) => return Ok(Vec::new()),
         code => return Err(format!("DNS query failed with rcode {}", code.unwrap_or(0))),
     }
     let mut reader = Reader {
-        bytes: answer,
+        bytes: response,
         at: 4,
     };
     let (questions, answers) = (
-        reader.number().ok_or_else(cut)?,
-        reader.number().ok_or_else(cut)?,
+        reader.read_u16().ok_or_else(truncated)?,
+        reader.read_u16().ok_or_else(truncated)?,
     );
     reader.at += 4;
     for _ in 0..questions {
-        reader.name().ok_or_else(cut)?;
+        reader.name().ok_or_else(truncated)?;
         reader.at += 4;
     }
     let mut found = Vec::new();
     for _ in 0..answers {
-        found.extend(reader.record(kind).ok_or_else(cut)?);
+        found.extend(reader.record(kind).ok_or_else(truncated)?);
     }
     Ok(found)
 }
@@ -172,7 +172,7 @@ struct Reader<'b> {
 }
 
 impl Reader<'_> {
-    fn number(&mut self) -> Option<u16> {
+    fn read_u16(&mut self) -> Option<u16> {
         let (number, _) = self.bytes.get(self.at..)?.split_first_chunk::<2>()?;
         self.at += 2;
         Some(u16::from_be_bytes(*number))
@@ -208,11 +208,11 @@ impl Reader<'_> {
     /// A record; the inner `None` is one of another kind (`CNAME` on the way).
     fn record(&mut self, wanted: u16) -> Option<Option<Record>> {
         self.name()?;
-        let kind = self.number()?;
+        let kind = self.read_u16()?;
         // Class and time to live.
         self.at += 6;
-        let length = usize::from(self.number()?);
-        let (begin, data) = (self.at, self.bytes.get(self.at..self.at + length)?);
+        let length = usize::from(self.read_u16()?);
+        let (start, data) = (self.at, self.bytes.get(self.at..self.at + length)?);
         let record = match kind {
             _ if kind != wanted => None,
             A => Some(Record::Address(<[u8; 4]>::try_from(data).ok()?.into())),
@@ -220,11 +220,11 @@ impl Reader<'_> {
             _ => {
                 // Priority and weight.
                 self.at += 4;
-                let (port, host) = (self.number()?, self.name()?);
+                let (port, host) = (self.read_u16()?, self.name()?);
                 Some(Record::Service { host, port })
             }
         };
-        self.at = begin + length;
+        self.at = start + length;
         Some(record)
     }
 }
@@ -234,8 +234,8 @@ mod tests {
     use super::*;
 
     /// An answer with a name that goes on elsewhere, an alias on the way, and two addresses.
-    fn answer(question: &[u8]) -> Vec<u8> {
-        let mut bytes = question[..question.len() - 11].to_vec();
+    fn sample_response(query: &[u8]) -> Vec<u8> {
+        let mut bytes = query[..query.len() - 11].to_vec();
         (bytes[2], bytes[3], bytes[7], bytes[11]) = (0x81, 0x80, 3, 0);
         let alias = [&[0xC0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 4, 1, b'b', 0xC0, 14][..]].concat();
         bytes.extend(alias);
@@ -246,29 +246,32 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_and_none_goes_in_circles() {
-        let question = question("a.example", A).unwrap();
-        let answer = answer(&question);
+    fn responses_are_parsed_and_malformed_ones_rejected() {
+        let query = encode_query("a.example", A).unwrap();
+        let response = sample_response(&query);
         let address = |last| Record::Address([10, 0, 0, last].into());
         assert_eq!(
-            read(&answer, &question, A),
+            parse_response(&response, &query, A),
             Ok(vec![address(1), address(2)])
         );
-        assert_eq!(read(&answer, &question, AAAA), Ok(vec![]));
-        for cut in 0..answer.len() {
-            assert!(read(&answer[..cut], &question, A).is_err(), "{cut}");
+        assert_eq!(parse_response(&response, &query, AAAA), Ok(vec![]));
+        for cut in 0..response.len() {
+            assert!(
+                parse_response(&response[..cut], &query, A).is_err(),
+                "{cut}"
+            );
         }
-        let mut circle = answer.clone();
-        (circle[12], circle[13]) = (0xC0, 12);
-        assert!(read(&circle, &question, A).is_err());
-        let mut other = answer;
+        let mut cyclic = response.clone();
+        (cyclic[12], cyclic[13]) = (0xC0, 12);
+        assert!(parse_response(&cyclic, &query, A).is_err());
+        let mut other = response;
         other[0] ^= 1;
-        assert!(read(&other, &question, A).is_err());
+        assert!(parse_response(&other, &query, A).is_err());
         let mut bytes = other;
         for at in 0..bytes.len() {
             for value in [0, 0x3F, 0xC0, 0xFF] {
                 let before = std::mem::replace(&mut bytes[at], value);
-                let _ = read(&bytes, &question, A);
+                let _ = parse_response(&bytes, &query, A);
                 bytes[at] = before;
             }
         }
@@ -281,7 +284,7 @@ mod tests {
         let mock = std::thread::spawn(move || {
             let mut query = [0; 512];
             let (length, client) = socket.recv_from(&mut query).unwrap();
-            let right = answer(&query[..length]);
+            let right = sample_response(&query[..length]);
             let mut refusal = [0; HEADER_BYTES];
             refusal[..4].copy_from_slice(&[query[0], query[1], 0x81, FORMAT_ERROR]);
             socket.send_to(&refusal, client).unwrap();
@@ -297,7 +300,7 @@ mod tests {
         });
         let address = |last| Record::Address([10, 0, 0, last].into());
         assert_eq!(
-            ask(server, "a.example", A),
+            lookup(server, "a.example", A),
             Ok(vec![address(1), address(2)])
         );
         mock.join().unwrap();

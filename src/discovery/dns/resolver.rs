@@ -89,9 +89,9 @@ impl Resolver {
         for name in self.candidates(name) {
             let mut found = Vec::new();
             for kind in kinds {
-                match self.ask(&name, *kind, deadline) {
+                match self.query_servers(&name, *kind, deadline) {
                     Ok(records) => found.extend(records),
-                    Err(why) => failure = failure.or(Some(format!("{name}: {why}"))),
+                    Err(reason) => failure = failure.or(Some(format!("{name}: {reason}"))),
                 }
             }
             if !found.is_empty() {
@@ -101,16 +101,21 @@ impl Resolver {
         failure.map_or(Ok(Vec::new()), Err)
     }
 
-    fn ask(&self, name: &str, kind: u16, deadline: Instant) -> Result<Vec<Record>, String> {
-        let mut why = "timed out".to_string();
+    fn query_servers(
+        &self,
+        name: &str,
+        kind: u16,
+        deadline: Instant,
+    ) -> Result<Vec<Record>, String> {
+        let mut reason = "timed out".to_string();
         let servers = self.servers.iter().cycle().take(TRIES * self.servers.len());
         for server in servers.take_while(|_| Instant::now() < deadline) {
-            match query::ask(*server, name, kind) {
+            match query::lookup(*server, name, kind) {
                 Ok(records) => return Ok(records),
-                Err(error) => why = format!("{server}: {error}"),
+                Err(error) => reason = format!("{server}: {error}"),
             }
         }
-        Err(why)
+        Err(reason)
     }
 }
 

@@ -21,9 +21,9 @@ fn dnsmasq(records: impl IntoIterator<Item = impl AsRef<str>>) -> TestServer {
     })
 }
 
-fn look(server: &TestServer, name: &str, config: &str) -> Result<Vec<String>, String> {
-    let mut names = Names::new(&format!("{name}@{}", server.address)).unwrap();
-    names.look_with(Resolver::parse(config, ""))
+fn discover(server: &TestServer, name: &str, config: &str) -> Result<Vec<String>, String> {
+    let mut names = DnsSource::new(&format!("{name}@{}", server.address)).unwrap();
+    names.resolve_with(Resolver::parse(config, ""))
 }
 
 #[test]
@@ -42,14 +42,14 @@ fn bad_targets_do_not_hide_the_others() {
         // A target is absolute: the search list does not apply to it.
         "host-record=missing.test.test,127.0.0.9",
     ]);
-    let found = look(&server, "_q._tcp.test", "search test").unwrap();
+    let found = discover(&server, "_q._tcp.test", "search test").unwrap();
     assert_eq!(found, ["127.0.0.1:7001", "[::1]:7001", "127.0.0.4:7004"]);
-    assert_eq!(look(&server, "_none._tcp.test", ""), Ok(vec![]));
-    assert_eq!(look(&server, "_absent._tcp.test", ""), Ok(vec![]));
+    assert_eq!(discover(&server, "_none._tcp.test", ""), Ok(vec![]));
+    assert_eq!(discover(&server, "_absent._tcp.test", ""), Ok(vec![]));
     // An error keeps the previous result in use.
-    assert!(look(&server, "_refused._tcp.test", "").is_err());
+    assert!(discover(&server, "_refused._tcp.test", "").is_err());
     assert_eq!(
-        look(&server, "both.test", "").unwrap(),
+        discover(&server, "both.test", "").unwrap(),
         ["127.0.0.1", "::1"]
     );
 }
@@ -64,10 +64,10 @@ fn srv_names_use_the_search_list() {
     ]);
     let search = "search empty.test refused.invalid shop.test";
     assert_eq!(
-        look(&server, "_q._tcp.nodes", search).unwrap(),
+        discover(&server, "_q._tcp.nodes", search).unwrap(),
         ["127.0.0.1:1"]
     );
-    assert!(look(&server, "_q._tcp.nodes.", search).is_err());
+    assert!(discover(&server, "_q._tcp.nodes.", search).is_err());
     for (ndots, port) in [(5, 2), (2, 3)] {
         let mut resolver = Resolver::parse(&format!("{search}\noptions ndots:{ndots}"), "");
         resolver.servers = vec![server.address];
@@ -86,14 +86,14 @@ fn a_truncated_response_is_fetched_over_tcp() {
         "edns-packet-max=512".into(),
     ];
     let server = dnsmasq(records.chain(others));
-    assert_eq!(look(&server, "_q._tcp.test", "").unwrap().len(), 40);
+    assert_eq!(discover(&server, "_q._tcp.test", "").unwrap().len(), 40);
 }
 
 #[test]
 fn names_and_servers_are_validated() {
     let (label, name) = ("a".repeat(64), "a.".repeat(128));
     for wrong in ["", "a..b", &label, "a b", "a@nowhere", &name] {
-        assert!(Names::new(wrong).is_err(), "{wrong}");
+        assert!(DnsSource::new(wrong).is_err(), "{wrong}");
     }
     for (server, expected) in [
         ("10.0.0.1", "10.0.0.1:53"),
@@ -101,10 +101,10 @@ fn names_and_servers_are_validated() {
         ("[::1]", "[::1]:53"),
         ("[::1]:54", "[::1]:54"),
     ] {
-        let names = Names::new(&format!("_q._tcp.test@{server}")).unwrap();
+        let names = DnsSource::new(&format!("_q._tcp.test@{server}")).unwrap();
         assert_eq!(names.server, expected.parse().ok());
     }
-    let found = Names::new("localhost").unwrap().look().unwrap();
+    let found = DnsSource::new("localhost").unwrap().look().unwrap();
     let is_loopback = |host: &String| host == "127.0.0.1" || host == "::1";
     assert!(found.iter().any(is_loopback), "{found:?}");
 }

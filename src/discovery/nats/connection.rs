@@ -43,14 +43,14 @@ impl Connection {
             connection.start_tls(url, options)?;
         }
         let info = connection.info()?;
-        let says = |name: &str| info[name] == true;
+        let is_set = |name: &str| info[name] == true;
         match &url.tls {
             _ if first.is_some() => {}
-            Some(options) if says("tls_required") || says("tls_available") => {
+            Some(options) if is_set("tls_required") || is_set("tls_available") => {
                 connection.start_tls(url, options)?;
             }
             Some(_) => return Err(io::Error::other("the NATS server does not offer TLS")),
-            None if says("tls_required") => connection.start_tls(url, &TlsOptions::default())?,
+            None if is_set("tls_required") => connection.start_tls(url, &TlsOptions::default())?,
             None => {}
         }
         let mut options = json!({
@@ -68,9 +68,9 @@ impl Connection {
                 (options["user"], options["pass"]) = (json!(user), json!(password));
             }
         }
-        let greeting = format!("CONNECT {options}\r\nSUB {} 1\r\n", url.subject);
+        let handshake = format!("CONNECT {options}\r\nSUB {} 1\r\n", url.subject);
         // Each node publishes again soon, so a message that comes this early is not needed.
-        connection.request(&greeting, &mut |_| {})?;
+        connection.request(&handshake, &mut |_| {})?;
         Ok(connection)
     }
 
@@ -205,14 +205,14 @@ impl Socket {
 
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let late = || io::Error::new(ErrorKind::TimedOut, "the NATS server timed out");
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if left == Duration::ZERO {
-            return Err(late());
+        let timed_out = || io::Error::new(ErrorKind::TimedOut, "the NATS server timed out");
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining == Duration::ZERO {
+            return Err(timed_out());
         }
-        self.stream.set_read_timeout(Some(left))?;
+        self.stream.set_read_timeout(Some(remaining))?;
         match self.stream.read(buffer) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(late()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(timed_out()),
             read => read,
         }
     }

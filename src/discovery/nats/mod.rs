@@ -25,24 +25,24 @@ use connection::Connection;
 use url::Url;
 
 /// How long an address counts after its last message.
-const HEARD_FOR: Duration = Duration::from_secs(30);
+const ADDRESS_TTL: Duration = Duration::from_secs(30);
 
-pub struct Subject {
+pub struct NatsSource {
     url: Url,
-    own: String,
+    local: String,
     connection: Option<Connection>,
-    heard: BTreeMap<String, Instant>,
+    last_seen: BTreeMap<String, Instant>,
 }
 
-impl Subject {
+impl NatsSource {
     /// # Errors
     /// What is wrong with the URL.
-    pub fn new(url: &str, own: &NodeAddress) -> Result<Subject, String> {
-        Ok(Subject {
+    pub fn new(url: &str, local: &NodeAddress) -> Result<NatsSource, String> {
+        Ok(NatsSource {
             url: Url::parse(url)?,
-            own: own.to_string(),
+            local: local.to_string(),
             connection: None,
-            heard: BTreeMap::new(),
+            last_seen: BTreeMap::new(),
         })
     }
 
@@ -62,13 +62,13 @@ impl Subject {
             Some(connection) => connection,
             None => self.connect()?,
         };
-        let heard = &mut self.heard;
-        connection.publish(&self.url.subject, &self.own, &mut |message| {
+        let last_seen = &mut self.last_seen;
+        connection.publish(&self.url.subject, &self.local, &mut |message| {
             if let Ok(address) = str::from_utf8(message)
                 && address.parse::<NodeAddress>().is_ok()
-                && (heard.len() < ADDRESSES_MAX || heard.contains_key(address))
+                && (last_seen.len() < ADDRESSES_MAX || last_seen.contains_key(address))
             {
-                heard.insert(address.to_string(), Instant::now());
+                last_seen.insert(address.to_string(), Instant::now());
             }
         })?;
         self.connection = Some(connection);
@@ -76,10 +76,11 @@ impl Subject {
     }
 }
 
-impl Discover for Subject {
+impl Discover for NatsSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
         self.poll().map_err(|error| error.to_string())?;
-        self.heard.retain(|_, heard| heard.elapsed() < HEARD_FOR);
-        Ok(self.heard.keys().cloned().collect())
+        self.last_seen
+            .retain(|_, last_seen| last_seen.elapsed() < ADDRESS_TTL);
+        Ok(self.last_seen.keys().cloned().collect())
     }
 }

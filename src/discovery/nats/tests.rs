@@ -46,8 +46,8 @@ fn server(folder: &Path, config: &str) -> TestServer {
 
 const TLS: &str = "timeout: 60, cert_file: server.pem, key_file: server.key, ca_file: ca.pem";
 
-fn subject(url: &str, own: &str) -> Subject {
-    Subject::new(url, &own.parse().unwrap()).unwrap()
+fn subject(url: &str, own: &str) -> NatsSource {
+    NatsSource::new(url, &own.parse().unwrap()).unwrap()
 }
 
 fn expect_discovery(url: &str) {
@@ -58,23 +58,23 @@ fn expect_discovery(url: &str) {
 }
 
 fn failure(url: &str) -> String {
-    let why = subject(url, "a:1").look().unwrap_err();
-    assert!(!why.contains("s3cret"), "{why}");
-    why
+    let error = subject(url, "a:1").look().unwrap_err();
+    assert!(!error.contains("s3cret"), "{error}");
+    error
 }
 
 #[test]
 fn a_token_authenticates() {
     let folder = tempfile::tempdir().unwrap();
     let server = server(folder.path(), "token: \"s3cret/+\" }");
-    let at = server.address;
-    expect_discovery(&format!("nats://s3cret%2F+@{at}/nodes"));
+    let address = server.address;
+    expect_discovery(&format!("nats://s3cret%2F+@{address}/nodes"));
     for login in ["", "s3cret@", "me:s3cret%2F+@"] {
-        let why = failure(&format!("nats://{login}{at}/nodes"));
-        assert!(why.contains("Authorization Violation"), "{why}");
+        let error = failure(&format!("nats://{login}{address}/nodes"));
+        assert!(error.contains("Authorization Violation"), "{error}");
     }
-    let why = failure(&format!("tls://s3cret%2F+@{at}/nodes"));
-    assert_eq!(why, "the NATS server does not offer TLS");
+    let error = failure(&format!("tls://s3cret%2F+@{address}/nodes"));
+    assert_eq!(error, "the NATS server does not offer TLS");
 }
 
 #[test]
@@ -82,11 +82,11 @@ fn a_password_authenticates_encoded_or_literal() {
     let folder = tempfile::tempdir().unwrap();
     let user = r#"user: me, password: "s3cret@%41", permissions: { publish: "nodes.*" }"#;
     let server = server(folder.path(), &format!("users: [{{ {user} }}] }}"));
-    let at = server.address;
-    expect_discovery(&format!("nats://me:s3cret%40%2541@{at}/nodes.a"));
-    expect_discovery(&format!("nats://me:s3cret@%41@{at}/nodes.b"));
-    let why = failure(&format!("nats://me:s3cret@%41@{at}/other"));
-    assert!(why.contains("Permissions Violation"), "{why}");
+    let address = server.address;
+    expect_discovery(&format!("nats://me:s3cret%40%2541@{address}/nodes.a"));
+    expect_discovery(&format!("nats://me:s3cret@%41@{address}/nodes.b"));
+    let error = failure(&format!("nats://me:s3cret@%41@{address}/other"));
+    assert!(error.contains("Permissions Violation"), "{error}");
 }
 
 #[test]
@@ -94,19 +94,21 @@ fn required_tls_verifies_both_sides() {
     let (folder, other) = (certificates(), certificates());
     let config = format!("token: s3cret }}\ntls {{ {TLS}, verify: true }}");
     let server = server(folder.path(), &config);
-    let (at, files) = (server.address, folder.path().display());
+    let (address, files) = (server.address, folder.path().display());
     let client = format!("cert={files}/client.pem&key={files}/client.key");
-    expect_discovery(&format!("tls://s3cret@{at}/a?ca={files}/ca.pem&{client}"));
-    failure(&format!("tls://s3cret@{at}/a?ca={files}/ca.pem"));
-    let (port, other) = (at.port(), other.path().display());
+    expect_discovery(&format!(
+        "tls://s3cret@{address}/a?ca={files}/ca.pem&{client}"
+    ));
+    failure(&format!("tls://s3cret@{address}/a?ca={files}/ca.pem"));
+    let (port, other) = (address.port(), other.path().display());
     for url in [
-        format!("tls://s3cret@{at}/a?ca={other}/ca.pem&{client}"),
+        format!("tls://s3cret@{address}/a?ca={other}/ca.pem&{client}"),
         format!("tls://s3cret@localhost:{port}/a?ca={files}/ca.pem&{client}"),
         // Upgraded, and checked against the system's authorities.
-        format!("nats://s3cret@{at}/a"),
+        format!("nats://s3cret@{address}/a"),
     ] {
-        let why = failure(&url);
-        assert!(why.contains("certificate"), "{url}: {why}");
+        let error = failure(&url);
+        assert!(error.contains("certificate"), "{url}: {error}");
     }
 }
 
@@ -115,15 +117,15 @@ fn optional_tls_follows_the_scheme() {
     let folder = certificates();
     let config = format!("token: s3cret }}\ntls {{ {TLS} }}\nallow_non_tls: true");
     let server = server(folder.path(), &config);
-    let (at, files) = (server.address, folder.path().display());
-    expect_discovery(&format!("nats://s3cret@{at}/a"));
-    expect_discovery(&format!("tls://s3cret@{at}/b?ca={files}/ca.pem"));
-    assert!(failure(&format!("tls://s3cret@{at}/b")).contains("certificate"));
+    let (address, files) = (server.address, folder.path().display());
+    expect_discovery(&format!("nats://s3cret@{address}/a"));
+    expect_discovery(&format!("tls://s3cret@{address}/b?ca={files}/ca.pem"));
+    assert!(failure(&format!("tls://s3cret@{address}/b")).contains("certificate"));
 }
 
 /// Also: operations in lower case, a `PING` of the server, a reply subject, and messages that are no addresses.
 #[test]
-fn the_handshake_may_come_first() {
+fn handshake_first_starts_tls_before_info() {
     let folder = certificates();
     let certificate = CertificateDer::from_pem_file(folder.path().join("server.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(folder.path().join("server.key")).unwrap();
@@ -133,7 +135,7 @@ fn the_handshake_may_come_first() {
     let config = config.unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![certificate], key).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (at, files) = (listener.local_addr().unwrap(), folder.path().display());
+    let (address, files) = (listener.local_addr().unwrap(), folder.path().display());
     let mock = std::thread::spawn(move || {
         let session = ServerConnection::new(Arc::new(config)).unwrap();
         let mut stream = BufReader::new(StreamOwned::new(session, listener.accept().unwrap().0));
@@ -154,7 +156,7 @@ fn the_handshake_may_come_first() {
         }
         received
     });
-    let url = format!("tls://{at}/a?handshake-first&ca={files}/ca.pem");
+    let url = format!("tls://{address}/a?handshake-first&ca={files}/ca.pem");
     let mut source = subject(&url, "a:1");
     assert_eq!(source.look().unwrap(), ["b:2"]);
     assert!(mock.join().unwrap().contains("\"tls_required\":true"));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 
-use crate::tls::{self, Shown};
+use crate::tls::{self, ClientIdentity};
 
 const PORT: u16 = 4222;
 
@@ -25,7 +25,7 @@ pub enum Login {
 /// The query of a `tls://` URL.
 #[derive(Default)]
 pub struct TlsOptions {
-    authorities: Option<PathBuf>,
+    ca_file: Option<PathBuf>,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     key_password: Option<String>,
@@ -107,7 +107,7 @@ impl TlsOptions {
         let mut options = TlsOptions::default();
         for pair in query.split('&') {
             match pair.split_once('=').unwrap_or((pair, "")) {
-                ("ca", path) => options.authorities = Some(decode(path).into()),
+                ("ca", path) => options.ca_file = Some(decode(path).into()),
                 ("cert", path) => options.certificate = Some(decode(path).into()),
                 ("key", path) => options.key = Some(decode(path).into()),
                 ("key-pass", text) => options.key_password = Some(decode(text)),
@@ -129,13 +129,16 @@ impl TlsOptions {
     /// # Errors
     /// What is wrong with a file.
     pub fn load(&self) -> Result<Arc<ClientConfig>, String> {
-        let shown = self.certificate.as_deref().map(|certificate: &Path| Shown {
-            certificate,
-            // One PEM file may hold both.
-            key: self.key.as_deref().unwrap_or(certificate),
-            password: self.key_password.as_deref(),
-        });
-        tls::client(self.authorities.as_deref(), None, shown)
+        let identity = self
+            .certificate
+            .as_deref()
+            .map(|certificate: &Path| ClientIdentity {
+                certificate,
+                // One PEM file may hold both.
+                key: self.key.as_deref().unwrap_or(certificate),
+                password: self.key_password.as_deref(),
+            });
+        tls::client(self.ca_file.as_deref(), None, identity)
     }
 }
 
@@ -180,8 +183,8 @@ mod tests {
             "tls://host/a?password=s3cret",
             "tls://host/a?key=s3cret",
         ] {
-            let why = Url::parse(wrong).err().expect(wrong);
-            assert!(!why.contains("s3cret"), "{why}");
+            let error = Url::parse(wrong).err().expect(wrong);
+            assert!(!error.contains("s3cret"), "{error}");
         }
     }
 }

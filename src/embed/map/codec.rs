@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_read_as_people_write_them() {
+    fn string_and_integer_keys_are_stored_as_plain_text() {
         key("ada".to_string(), b"ada");
         key("7".to_string(), b"7");
         key(String::new(), b"");
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_may_grow_and_another_one_is_noticed() {
+    fn struct_fields_may_change_but_other_types_are_rejected() {
         #[derive(Serialize)]
         struct Before {
             name: String,

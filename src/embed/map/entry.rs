@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use crate::inprocess::Error;
 
 use super::Map;
-use super::asked::Asked;
+use super::call::Asked;
 use super::codec::{Codec, MessagePack};
 
 type Change<V> = Box<dyn FnMut(&mut V) + Send>;
@@ -74,7 +74,7 @@ where
     /// The value, changed as was said, or else the one that `make` makes, which is there then.
     pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
         let mut changes = self.changes;
-        self.map.ask(self.key, |map, key, levels| async move {
+        self.map.lazy_call(self.key, |map, key, levels| async move {
             let changed = map.change(&key, levels, |found| {
                 Some(match found {
                     None => make(),

@@ -1,6 +1,6 @@
 //! A map of the application's own types, replicated: a hash under one key.
 
-mod asked;
+mod call;
 mod codec;
 mod entry;
 
@@ -18,14 +18,14 @@ use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use asked::Levels;
+use call::Levels;
 
 use crate::inprocess::{Error, Reply};
 use crate::sync::block_on;
 
 use super::node::Node;
 
-pub use asked::Asked;
+pub use call::Asked;
 pub use codec::{Codec, CodecError, MessagePack};
 pub use entry::Entry;
 
@@ -112,8 +112,8 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.ask(self.key(key), |map, key, levels| async move {
-            Ok(map.found(&key, levels).await?.1)
+        self.lazy_call(self.key(key), |map, key, levels| async move {
+            Ok(map.fetch(&key, levels).await?.1)
         })
     }
 
@@ -123,7 +123,7 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.ask(self.key(key), |map, key, levels| async move {
+        self.lazy_call(self.key(key), |map, key, levels| async move {
             let reply = map.run("HEXISTS", &[&key], levels).await?;
             Ok(reply.as_int() == Some(1))
         })
@@ -131,7 +131,7 @@ where
 
     /// Sets the value of a key, for good. Answers whether the key is new.
     pub fn insert(&self, key: &K, value: &V) -> Asked<bool> {
-        self.ask(
+        self.lazy_call(
             self.pair(key, value),
             |map, (key, value), levels| async move {
                 let reply = map.run("HSET", &[&key, &value], levels).await?;
@@ -142,7 +142,7 @@ where
 
     /// Sets the value of a key that is gone after `time`, which counts in ms.
     pub fn insert_for(&self, key: &K, value: &V, time: Duration) -> Asked<()> {
-        self.ask(
+        self.lazy_call(
             self.pair(key, value),
             move |map, (key, value), levels| async move {
                 let ms = time.as_millis().to_string();
@@ -159,7 +159,7 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.ask(self.key(key), move |map, key, levels| async move {
+        self.lazy_call(self.key(key), move |map, key, levels| async move {
             let ms = time.as_millis().to_string();
             let args: [&[u8]; 4] = [ms.as_bytes(), b"FIELDS", b"1", &key];
             let reply = map.run("HPEXPIRE", &args, levels).await?;
@@ -173,7 +173,7 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.ask(self.key(key), |map, key, levels| async move {
+        self.lazy_call(self.key(key), |map, key, levels| async move {
             let reply = map.run("HGETDEL", &[b"FIELDS", b"1", &key], levels).await?;
             let found = reply.items().first().and_then(Reply::as_bytes);
             found.map(|bytes| map.decode(bytes)).transpose()
@@ -182,7 +182,7 @@ where
 
     /// How many keys there are.
     pub fn len(&self) -> Asked<usize> {
-        self.ask(Ok(()), |map, (), levels| async move {
+        self.lazy_call(Ok(()), |map, (), levels| async move {
             let reply = map.run("HLEN", &[], levels).await?;
             Ok(reply.as_int().unwrap_or(0) as usize)
         })
@@ -190,7 +190,7 @@ where
 
     /// Whether there is no key.
     pub fn is_empty(&self) -> Asked<bool> {
-        self.ask(Ok(()), |map, (), levels| async move {
+        self.lazy_call(Ok(()), |map, (), levels| async move {
             let reply = map.run("HLEN", &[], levels).await?;
             Ok(reply.as_int() == Some(0))
         })
@@ -198,7 +198,7 @@ where
 
     /// Removes all keys. O(keys), away from the core that serves.
     pub fn clear(&self) -> Asked<()> {
-        self.ask(Ok(()), |map, (), levels| async move {
+        self.lazy_call(Ok(()), |map, (), levels| async move {
             map.run("UNLINK", &[], levels).await?;
             Ok(())
         })
@@ -218,7 +218,7 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.ask(self.key(key), |map, key, levels| async move {
+        self.lazy_call(self.key(key), |map, key, levels| async move {
             map.change(&key, levels, change).await
         })
     }
@@ -231,10 +231,10 @@ where
         Q: Serialize + ?Sized,
         V: PartialEq,
     {
-        self.ask(self.key(key), |map, key, levels| async move {
+        self.lazy_call(self.key(key), |map, key, levels| async move {
             let new = new.map(|value| map.encode(&value)).transpose()?;
             loop {
-                let (before, value) = map.found(&key, levels).await?;
+                let (before, value) = map.fetch(&key, levels).await?;
                 if value != expected {
                     return Ok(false);
                 }
@@ -305,7 +305,7 @@ where
     }
 
     /// A question that `work` answers once it is polled, with a handle of its own.
-    fn ask<T, A, F>(
+    fn lazy_call<T, A, F>(
         &self,
         args: Result<A, Error>,
         work: impl FnOnce(Self, A, Levels) -> F + Send + 'static,
@@ -321,12 +321,12 @@ where
     async fn run(&self, command: &str, args: &[&[u8]], levels: Levels) -> Result<Reply, Error> {
         let words = [command.as_bytes(), &self.name].into_iter();
         levels
-            .of(self.node.execute(words.chain(args.iter().copied())))
+            .apply(self.node.execute(words.chain(args.iter().copied())))
             .await
     }
 
     /// What is stored for a key, and what that stands for.
-    async fn found(
+    async fn fetch(
         &self,
         key: &[u8],
         levels: Levels,
@@ -345,7 +345,7 @@ where
         mut change: impl FnMut(Option<V>) -> Option<V>,
     ) -> Result<Option<V>, Error> {
         loop {
-            let (before, value) = self.found(key, levels).await?;
+            let (before, value) = self.fetch(key, levels).await?;
             let value = change(value);
             let after = value.as_ref().map(|value| self.encode(value)).transpose()?;
             if before == after || self.swap(key, before, after, levels).await? {
@@ -361,28 +361,28 @@ where
         after: Option<Vec<u8>>,
         levels: Levels,
     ) -> Result<bool, Error> {
-        let is_there = |value: &Option<Vec<u8>>| if value.is_some() { b"1" } else { b"0" };
+        let presence = |value: &Option<Vec<u8>>| if value.is_some() { b"1" } else { b"0" };
         let args: [&[u8]; 9] = [
             b"EVAL",
             SWAP.as_bytes(),
             b"1",
             &self.name,
             key,
-            is_there(&before),
+            presence(&before),
             before.as_deref().unwrap_or_default(),
-            is_there(&after),
+            presence(&after),
             after.as_deref().unwrap_or_default(),
         ];
-        let reply = levels.of(self.node.execute(args)).await?;
+        let reply = levels.apply(self.node.execute(args)).await?;
         Ok(reply.as_int() == Some(1))
     }
 
     fn key<Q: Serialize + ?Sized>(&self, key: &Q) -> Result<Vec<u8>, Error> {
-        C::encode_key(key).map_err(|why| self.cannot_store("key", &why))
+        C::encode_key(key).map_err(|reason| self.cannot_store("key", &reason))
     }
 
     fn encode(&self, value: &V) -> Result<Vec<u8>, Error> {
-        C::encode(value).map_err(|why| self.cannot_store("value", &why))
+        C::encode(value).map_err(|reason| self.cannot_store("value", &reason))
     }
 
     fn pair(&self, key: &K, value: &V) -> Result<(Vec<u8>, Vec<u8>), Error> {
@@ -390,21 +390,23 @@ where
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, Error> {
-        C::decode(bytes).map_err(|why| self.wrong_type("value", bytes, &why))
+        C::decode(bytes).map_err(|reason| self.wrong_type("value", bytes, &reason))
     }
 
     fn decode_key(&self, bytes: &[u8]) -> Result<K, Error> {
-        C::decode_key(bytes).map_err(|why| self.wrong_type("key", bytes, &why))
+        C::decode_key(bytes).map_err(|reason| self.wrong_type("key", bytes, &reason))
     }
 
-    fn cannot_store(&self, what: &str, why: &CodecError) -> Error {
-        Error::Command(format!("ERR {self:?}: the {what} cannot be stored: {why}"))
-    }
-
-    fn wrong_type(&self, what: &str, bytes: &[u8], why: &CodecError) -> Error {
-        let shown = bytes[..bytes.len().min(64)].escape_ascii();
+    fn cannot_store(&self, what: &str, reason: &CodecError) -> Error {
         Error::Command(format!(
-            "WRONGTYPE {self:?}: the {what} \"{shown}\" is of another type: {why}"
+            "ERR {self:?}: the {what} cannot be stored: {reason}"
+        ))
+    }
+
+    fn wrong_type(&self, what: &str, bytes: &[u8], reason: &CodecError) -> Error {
+        let preview = bytes[..bytes.len().min(64)].escape_ascii();
+        Error::Command(format!(
+            "WRONGTYPE {self:?}: the {what} \"{preview}\" is of another type: {reason}"
         ))
     }
 }

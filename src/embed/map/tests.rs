@@ -28,7 +28,7 @@ fn session(user: &str) -> Session {
 }
 
 #[test]
-fn it_is_used_as_a_hash_map_is() {
+fn map_supports_insert_get_remove_and_clear() {
     let (_folder, node) = node();
     let map = node.map::<String, Session>("sessions");
     assert_eq!(map.get("a").wait(), Ok(None));
@@ -50,7 +50,7 @@ fn it_is_used_as_a_hash_map_is() {
 }
 
 #[test]
-fn all_entries_are_met() {
+fn iter_and_stream_return_all_entries() {
     let (_folder, node) = node();
     let map = node.map::<u32, String>("m");
     let all: BTreeMap<u32, String> = (0..1000).map(|n| (n, "x".repeat(n as usize))).collect();
@@ -66,7 +66,7 @@ fn all_entries_are_met() {
 }
 
 #[test]
-fn values_go_after_their_time() {
+fn entries_expire_after_their_ttl() {
     let (_folder, node) = node();
     let map = node.map::<u8, u8>("m");
     map.insert_for(&1, &1, Duration::from_millis(1))
@@ -94,7 +94,7 @@ fn values_go_after_their_time() {
 }
 
 #[test]
-fn nothing_is_lost_between_those_who_change_one_value() {
+fn concurrent_updates_are_not_lost() {
     let (_folder, node) = node();
     let map = node.map::<String, u64>("m");
     std::thread::scope(|scope| {
@@ -123,7 +123,7 @@ fn nothing_is_lost_between_those_who_change_one_value() {
 }
 
 #[test]
-fn a_type_that_changed_is_named() {
+fn a_type_mismatch_returns_wrongtype() {
     let (_folder, node) = node();
     node.map::<String, u64>("m")
         .insert(&"a".into(), &7)
@@ -146,7 +146,7 @@ fn a_type_that_changed_is_named() {
 }
 
 #[test]
-fn another_codec_stores_what_it_says() {
+fn a_custom_codec_defines_the_stored_bytes() {
     struct Json;
 
     impl Codec for Json {

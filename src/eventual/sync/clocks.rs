@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_wrong_clock_of_three_does_not_count() {
+    fn median_ignores_one_skewed_clock_of_three() {
         assert_eq!(median(vec![7]), 7);
         assert_eq!(median(vec![9, 7]), 7);
         assert_eq!(median(vec![9, 3_600_000, 7]), 9);

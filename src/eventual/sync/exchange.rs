@@ -9,31 +9,31 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use crate::clock;
-use crate::eventual::{Asked, Stamp};
+use crate::eventual::{Stamp, SyncRequest};
 use crate::limits::{
-    EVENTUAL_AWAY_MS_MAX, EVENTUAL_CLOCK_OFF_MS, EVENTUAL_GONE_MAX, EVENTUAL_SIGN_MS,
-    EVENTUAL_START_MS,
+    EVENTUAL_HEARTBEAT_MS, EVENTUAL_INITIAL_SYNC_TIMEOUT_MS, EVENTUAL_SKEW_WARN_MS,
+    EVENTUAL_TOMBSTONES_MAX, EVENTUAL_UNREACHABLE_MS_MAX,
 };
 use crate::raft::{Group, Transport};
 use crate::rt::{self, Parker};
 
 use super::clocks::{Offset, median};
-use super::peer::{Head, Peer};
+use super::peer::{Peer, SyncHeader};
 
 /// First byte of a call between nodes that is for this.
 pub const EVENTUAL: u8 = 72;
 
-pub(super) const TAKE: u8 = 1;
+pub(super) const MERGE: u8 = 1;
 pub(super) const COMPARE: u8 = 2;
 pub(super) const FETCH: u8 = 3;
 pub(super) const END: u8 = 4;
 
 /// Questions for all cores of this node, and where their answers go: one from each.
-pub type Questions = Vec<(Asked, oneshot::Sender<Vec<Vec<u8>>>)>;
+pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
 
 /// What every core is to know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct News {
+pub struct SyncStatus {
     /// The shared time less the steady clock's, in ms.
     pub offset: Offset,
     pub has_peers: bool,
@@ -42,10 +42,10 @@ pub struct News {
     /// A member has no room for more.
     pub is_full: bool,
     /// This node has forgotten deletes up to here, and some node up to there.
-    pub forgotten: Stamp,
-    pub ground: Stamp,
+    pub purged_up_to: Stamp,
+    pub purge_horizon: Stamp,
     /// Deletes that were there before are everywhere: the steady clock, in ms.
-    pub before_ms: u64,
+    pub purge_before_ms: u64,
 }
 
 pub struct Exchange {
@@ -55,18 +55,18 @@ pub struct Exchange {
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// The membership that these are of.
     membership: Cell<Option<u64>>,
-    questions: RefCell<Questions>,
-    is_on: Cell<bool>,
+    requests: RefCell<PendingRequests>,
+    is_enabled: Cell<bool>,
     /// Since when, and whether the data is still to come.
-    on_since_ms: Cell<u64>,
+    enabled_ms: Cell<u64>,
     pub(super) is_loading: Cell<bool>,
     pub(super) is_comparing: Cell<bool>,
-    pub(super) forgotten: Cell<Stamp>,
+    pub(super) purged_up_to: Cell<Stamp>,
     /// Deletes that each core remembers, and whether it is full.
     cores: RefCell<BTreeMap<usize, (usize, bool)>>,
     /// Where there are too many of them: what came before this is forgotten, whoever is away.
-    squeezed_ms: Cell<u64>,
-    is_told_off: Cell<bool>,
+    forced_purge_ms: Cell<u64>,
+    skew_logged: Cell<bool>,
 }
 
 impl Exchange {
@@ -77,50 +77,51 @@ impl Exchange {
             parker,
             peers: RefCell::default(),
             membership: Cell::new(None),
-            questions: RefCell::default(),
-            is_on: Cell::new(false),
-            on_since_ms: Cell::new(0),
+            requests: RefCell::default(),
+            is_enabled: Cell::new(false),
+            enabled_ms: Cell::new(0),
             is_loading: Cell::new(true),
             is_comparing: Cell::new(false),
-            forgotten: Cell::default(),
+            purged_up_to: Cell::default(),
             cores: RefCell::default(),
-            squeezed_ms: Cell::new(0),
-            is_told_off: Cell::new(false),
+            forced_purge_ms: Cell::new(0),
+            skew_logged: Cell::new(false),
         }
     }
 
     /// There are eventual databases from now on, or none any more.
-    pub fn turn(&self, is_on: bool) {
-        if self.is_on.replace(is_on) != is_on {
-            self.on_since_ms.set(clock::steady_ms());
+    pub fn set_enabled(&self, is_enabled: bool) {
+        if self.is_enabled.replace(is_enabled) != is_enabled {
+            self.enabled_ms.set(clock::monotonic_ms());
             self.is_loading.set(true);
         }
     }
 
     /// Takes the questions for this node's cores: the main task was woken for them.
-    pub fn take_questions(&self) -> Questions {
-        self.questions.take()
+    pub fn take_requests(&self) -> PendingRequests {
+        self.requests.take()
     }
 
-    pub fn has_questions(&self) -> bool {
-        !self.questions.borrow().is_empty()
+    pub fn has_requests(&self) -> bool {
+        !self.requests.borrow().is_empty()
     }
 
     /// Asks every core. Nothing comes where the node stops.
-    pub(super) async fn ask(&self, asked: Asked) -> Option<Vec<Vec<u8>>> {
-        let (answer, answered) = oneshot::channel();
-        self.questions.borrow_mut().push((asked, answer));
+    pub(super) async fn query_cores(&self, request: SyncRequest) -> Option<Vec<Vec<u8>>> {
+        let (sender, receiver) = oneshot::channel();
+        self.requests.borrow_mut().push((request, sender));
         self.parker.notify();
-        answered.await.ok()
+        receiver.await.ok()
     }
 
     /// A core has forgotten deletes up to here, remembers so many, and is full or not.
-    pub fn note_core(&self, core: usize, forgotten: Stamp, held: (usize, bool)) {
-        self.forgotten.set(self.forgotten.get().max(forgotten));
-        self.cores.borrow_mut().insert(core, held);
+    pub fn record_core(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
+        self.purged_up_to
+            .set(self.purged_up_to.get().max(purged_up_to));
+        self.cores.borrow_mut().insert(core, stats);
     }
 
-    fn follow_members(&self) {
+    fn refresh_peers(&self) {
         let membership = self.group.membership_index();
         if self.membership.replace(membership) == membership {
             return;
@@ -141,19 +142,19 @@ impl Exchange {
         }
     }
 
-    pub(super) fn each(&self) -> Vec<Rc<Peer>> {
+    pub(super) fn peer_list(&self) -> Vec<Rc<Peer>> {
         self.peers.borrow().values().cloned().collect()
     }
 
     /// Sends records to all members.
     pub fn push(self: &Rc<Self>, records: &Bytes) {
-        for peer in self.each() {
-            peer.add(records.clone());
-            self.send_on(&peer);
+        for peer in self.peer_list() {
+            peer.enqueue(records.clone());
+            self.start_sender(&peer);
         }
     }
 
-    fn send_on(self: &Rc<Self>, peer: &Rc<Peer>) {
+    fn start_sender(self: &Rc<Self>, peer: &Rc<Peer>) {
         if !peer.is_running.replace(true) {
             rt::spawn(self.clone().run(peer.clone()));
         }
@@ -163,8 +164,8 @@ impl Exchange {
     async fn run(self: Rc<Self>, peer: Rc<Peer>) {
         let mut records = Vec::new();
         while peer.next(&mut records).is_some() {
-            peer.sent_ms.set(clock::steady_ms());
-            let sent = self.call(&peer, TAKE, &records).await;
+            peer.sent_ms.set(clock::monotonic_ms());
+            let sent = self.call(&peer, MERGE, &records).await;
             records.clear();
             if sent.is_none() {
                 peer.drop_waiting();
@@ -174,11 +175,11 @@ impl Exchange {
         peer.is_running.set(false);
     }
 
-    fn head(&self, kind: u8) -> Head {
-        Head {
+    fn header(&self, kind: u8) -> SyncHeader {
+        SyncHeader {
             kind,
             now_ms: clock::now_ms(),
-            forgotten: self.forgotten.get(),
+            purged_up_to: self.purged_up_to.get(),
             is_loading: self.is_loading.get(),
             is_full: self.cores.borrow().values().any(|(_, is_full)| *is_full),
         }
@@ -187,95 +188,97 @@ impl Exchange {
     /// Calls a member. `None` where it did not answer, or not as it should.
     pub(super) async fn call(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
         let mut request = vec![EVENTUAL];
-        self.head(kind).put(&mut request);
+        self.header(kind).put(&mut request);
         request.extend_from_slice(payload);
-        let answer = self.transport.call_apart(&peer.address, request.into());
-        let answer = answer.await.inspect_err(|error| {
+        let response = self.transport.call_eventual(&peer.address, request.into());
+        let response = response.await.inspect_err(|error| {
             tracing::debug!("eventual databases: {}: {error}", peer.address);
         });
-        let mut answer = answer.ok()?;
-        let head = Head::read(&mut answer).filter(|head| head.kind == 0)?;
-        peer.hear(&head);
-        Some(answer)
+        let mut response = response.ok()?;
+        let head = SyncHeader::read(&mut response).filter(|head| head.kind == 0)?;
+        peer.observe(&head);
+        Some(response)
     }
 
     /// Answers a call of a member.
     pub fn serve(self: Rc<Self>, from: u64, mut call: Bytes) -> LocalBoxFuture<'static, Bytes> {
         Box::pin(async move {
-            let head = Head::read(&mut call);
+            let head = SyncHeader::read(&mut call);
             let peer = self.peers.borrow().get(&from).cloned();
             if let (Some(peer), Some(head)) = (&peer, &head) {
-                peer.hear(head);
+                peer.observe(head);
             }
-            let served = match head.map(|head| head.kind).filter(|_| self.is_on.get()) {
-                Some(TAKE) => {
-                    let taken = self.ask(Asked::Take(call)).await;
-                    taken.map(|_| Vec::new())
+            let served = match head.map(|head| head.kind).filter(|_| self.is_enabled.get()) {
+                Some(MERGE) => {
+                    let merged = self.query_cores(SyncRequest::Merge(call)).await;
+                    merged.map(|_| Vec::new())
                 }
-                Some(COMPARE) => self.list_for(call).await,
-                Some(FETCH) => { self.ask(Asked::Fetch(call)).await }.map(|all| all.concat()),
-                Some(END) => self.end_for(peer.as_deref(), &call),
+                Some(COMPARE) => self.serve_compare(call).await,
+                Some(FETCH) => {
+                    { self.query_cores(SyncRequest::Fetch(call)).await }.map(|all| all.concat())
+                }
+                Some(END) => self.serve_end(peer.as_deref(), &call),
                 _ => None,
             };
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             // Another kind than 0: it was not served.
-            self.head(if served.is_some() { 0 } else { u8::MAX })
-                .put(&mut answer);
-            answer.extend(served.unwrap_or_default());
-            answer.into()
+            self.header(if served.is_some() { 0 } else { u8::MAX })
+                .put(&mut response);
+            response.extend(served.unwrap_or_default());
+            response.into()
         })
     }
 
     /// About ten times a second: what every core is to know.
-    pub fn tick(self: &Rc<Self>) -> News {
-        let now_ms = clock::steady_ms();
-        if !self.is_on.get() {
-            return News::default();
+    pub fn tick(self: &Rc<Self>) -> SyncStatus {
+        let now_ms = clock::monotonic_ms();
+        if !self.is_enabled.get() {
+            return SyncStatus::default();
         }
-        self.follow_members();
-        let peers = self.each();
+        self.refresh_peers();
+        let peers = self.peer_list();
         for peer in &peers {
-            if now_ms.saturating_sub(peer.sent_ms.get()) >= EVENTUAL_SIGN_MS {
-                peer.add(Bytes::new());
-                self.send_on(peer);
+            if now_ms.saturating_sub(peer.sent_ms.get()) >= EVENTUAL_HEARTBEAT_MS {
+                peer.enqueue(Bytes::new());
+                self.start_sender(peer);
             }
         }
-        self.look_whether_loaded(&peers, now_ms);
+        self.check_initial_sync(&peers, now_ms);
         self.compare_when_due(&peers, now_ms);
-        let grounds = peers.iter().map(|peer| peer.forgotten.get());
-        News {
+        let purge_stamps = peers.iter().map(|peer| peer.purged_up_to.get());
+        SyncStatus {
             offset: self.offset(&peers, now_ms),
-            has_peers: !self.group.standing().alone,
+            has_peers: !self.group.status().is_single_node,
             is_loading: self.is_loading.get(),
             is_full: peers
                 .iter()
-                .any(|peer| peer.is_full.get() && peer.is_heard(now_ms)),
-            forgotten: self.forgotten.get(),
-            ground: grounds.fold(self.forgotten.get(), Stamp::max),
-            before_ms: self.forgets_before(&peers, now_ms),
+                .any(|peer| peer.is_full.get() && peer.is_reachable(now_ms)),
+            purged_up_to: self.purged_up_to.get(),
+            purge_horizon: purge_stamps.fold(self.purged_up_to.get(), Stamp::max),
+            purge_before_ms: self.purge_before_ms(&peers, now_ms),
         }
     }
 
     /// The median of all clocks. Names those that are off.
     fn offset(&self, peers: &[Rc<Peer>], now_ms: u64) -> Offset {
-        let own = clock::now_ms() as Offset - now_ms as Offset;
+        let local = clock::now_ms() as Offset - now_ms as Offset;
         let clocks = peers.iter().filter_map(|peer| peer.clock.get());
-        let middle = median(clocks.chain([own]).collect());
-        let look = |name: &str, clock: Offset, is_told: &Cell<bool>| {
-            let is_off = clock.abs_diff(middle) > EVENTUAL_CLOCK_OFF_MS;
-            if is_off && !is_told.replace(is_off) {
+        let middle = median(clocks.chain([local]).collect());
+        let check_skew = |name: &str, clock: Offset, is_logged: &Cell<bool>| {
+            let is_off = clock.abs_diff(middle) > EVENTUAL_SKEW_WARN_MS;
+            if is_off && !is_logged.replace(is_off) {
                 let by_s = (clock - middle) as f64 / 1000.0;
                 tracing::warn!(
                     "clock skew detected: the clock of {name} is off by {by_s:.1} s; synchronize it"
                 );
             }
-            is_told.set(is_off);
+            is_logged.set(is_off);
         };
-        look("this node", own, &self.is_told_off);
+        check_skew("this node", local, &self.skew_logged);
         for peer in peers {
             if let Some(clock) = peer.clock.get() {
                 let name = format!("node {} ({})", peer.id, peer.address);
-                look(&name, clock, &peer.is_told_off);
+                check_skew(&name, clock, &peer.skew_logged);
             }
         }
         middle
@@ -283,48 +286,54 @@ impl Exchange {
 
     /// A node that has begun serves once it has the data of another one ([`Exchange::compare_when_due`]), or nobody
     /// has any, or nobody can be asked.
-    fn look_whether_loaded(&self, peers: &[Rc<Peer>], now_ms: u64) {
+    fn check_initial_sync(&self, peers: &[Rc<Peer>], now_ms: u64) {
         if !self.is_loading.get() {
             return;
         }
-        let waited_ms = now_ms.saturating_sub(self.on_since_ms.get());
-        let has_none = |peer: &Rc<Peer>| peer.heard_ms.get() > 0 && peer.is_loading.get();
-        let nobody_has = !peers.is_empty() && peers.iter().all(has_none);
-        let is_late = waited_ms > EVENTUAL_START_MS && !self.is_comparing.get();
-        if self.group.standing().alone || nobody_has || is_late {
+        let waited_ms = now_ms.saturating_sub(self.enabled_ms.get());
+        let has_none = |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_loading.get();
+        let all_loading = !peers.is_empty() && peers.iter().all(has_none);
+        let is_late = waited_ms > EVENTUAL_INITIAL_SYNC_TIMEOUT_MS && !self.is_comparing.get();
+        if self.group.status().is_single_node || all_loading || is_late {
             self.is_loading.set(false);
         }
     }
 
     /// Deletes that came before are forgotten, by the steady clock.
-    fn forgets_before(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
+    fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
         if self.is_loading.get() {
             return 0;
         }
         let compared = peers.iter().map(|peer| peer.compared_ms.get()).min();
-        let everywhere_ms = compared.unwrap_or(now_ms);
-        if !self.group.standing().has_quorum {
-            return everywhere_ms;
+        let all_synced_ms = compared.unwrap_or(now_ms);
+        if !self.group.status().has_quorum {
+            return all_synced_ms;
         }
-        let away_ms = now_ms.saturating_sub(EVENTUAL_AWAY_MS_MAX);
-        let before_ms = everywhere_ms.max(away_ms).max(self.squeezed_ms.get());
-        if self.gone_count() > EVENTUAL_GONE_MAX {
-            let squeezed_ms = before_ms + now_ms.saturating_sub(before_ms) / 100;
-            self.squeezed_ms.set(squeezed_ms);
+        let retention_start_ms = now_ms.saturating_sub(EVENTUAL_UNREACHABLE_MS_MAX);
+        let before_ms = all_synced_ms
+            .max(retention_start_ms)
+            .max(self.forced_purge_ms.get());
+        if self.tombstone_count() > EVENTUAL_TOMBSTONES_MAX {
+            let forced_ms = before_ms + now_ms.saturating_sub(before_ms) / 100;
+            self.forced_purge_ms.set(forced_ms);
         }
         before_ms
     }
 
-    fn gone_count(&self) -> usize {
-        self.cores.borrow().values().map(|(gone, _)| gone).sum()
+    fn tombstone_count(&self) -> usize {
+        self.cores
+            .borrow()
+            .values()
+            .map(|(tombstones, _)| tombstones)
+            .sum()
     }
 
     /// What `INFO` says of the members.
-    pub fn view(&self) -> Vec<(String, String)> {
-        let now_ms = clock::steady_ms();
-        let peers = self.each();
+    pub fn info_fields(&self) -> Vec<(String, String)> {
+        let now_ms = clock::monotonic_ms();
+        let peers = self.peer_list();
         let offset = self.offset(&peers, now_ms);
-        let own = clock::now_ms() as Offset - now_ms as Offset;
+        let local = clock::now_ms() as Offset - now_ms as Offset;
         let ago_s = |ms: u64| match ms {
             0 => -1,
             ms => (now_ms.saturating_sub(ms) / 1000) as i64,
@@ -334,28 +343,28 @@ impl Exchange {
                 "eventual_loading".into(),
                 u8::from(self.is_loading.get()).to_string(),
             ),
-            ("eventual_clock_off_ms".into(), (own - offset).to_string()),
+            ("eventual_clock_off_ms".into(), (local - offset).to_string()),
         ];
         for (at, peer) in peers.iter().enumerate() {
             let clock = peer.clock.get().map_or(0, |clock| clock - offset);
-            let said = format!(
+            let value = format!(
                 "id={},address={},waiting_bytes={},complete={},full={},heard_s={},compared_s={},clock_off_ms={clock}",
                 peer.id,
                 peer.address,
                 peer.waiting_bytes(),
                 u8::from(!peer.has_gap.get()),
                 u8::from(peer.is_full.get()),
-                ago_s(peer.heard_ms.get()),
+                ago_s(peer.last_seen_ms.get()),
                 ago_s(peer.compared_ms.get()),
             );
-            fields.push((format!("eventual_member{at}"), said));
+            fields.push((format!("eventual_member{at}"), value));
         }
         fields
     }
 }
 
-/// Places as [`Asked::Fetch`] has them.
-pub(super) fn put_place(out: &mut BytesMut, db: u8, place: u64) {
+/// Places as [`SyncRequest::Fetch`] has them.
+pub(super) fn put_position(out: &mut BytesMut, db: u8, position: u64) {
     out.put_u8(db);
-    out.put_u64_le(place);
+    out.put_u64_le(position);
 }

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | 1 take | records ([`record`](crate::eventual::record)) | |
 //! | 2 compare | slice u64, stamp u64 behind which deletes count, digest u64 of what there is | a list ([`items`]), where it is not the same |
-//! | 3 fetch | places of keys, see [`Asked::Fetch`] | records |
+//! | 3 fetch | places of keys, see [`SyncRequest::Fetch`] | records |
 //! | 4 end | how long it took to compare everything, ms u64 | |
 //!
 //! Invariants
@@ -25,7 +25,7 @@ mod clocks;
 mod exchange;
 mod peer;
 
-pub use exchange::{EVENTUAL, Exchange, News};
+pub use exchange::{EVENTUAL, Exchange, SyncStatus};
 
 #[cfg(doc)]
-use crate::eventual::{Asked, items};
+use crate::eventual::{SyncRequest, items};

@@ -9,39 +9,40 @@ use crate::address::NodeAddress;
 use crate::clock;
 use crate::eventual::Stamp;
 use crate::limits::{
-    EVENTUAL_CALL_BYTES_SOFT, EVENTUAL_CLOCK_OFF_MS, EVENTUAL_SIGN_MS, EVENTUAL_WAITING_BYTES_MAX,
+    EVENTUAL_CALL_BYTES_SOFT, EVENTUAL_HEARTBEAT_MS, EVENTUAL_SKEW_WARN_MS,
+    EVENTUAL_WAITING_BYTES_MAX,
 };
 
 use super::clocks::Offset;
 
 /// What a node says of itself each time.
 #[derive(Debug, Clone, Copy)]
-pub struct Head {
+pub struct SyncHeader {
     pub kind: u8,
     pub now_ms: u64,
-    pub forgotten: Stamp,
+    pub purged_up_to: Stamp,
     pub is_loading: bool,
     /// It has no room, and nothing may go.
     pub is_full: bool,
 }
 
-impl Head {
+impl SyncHeader {
     pub fn put(self, out: &mut Vec<u8>) {
         out.put_u8(self.kind);
         out.put_u64_le(self.now_ms);
-        out.put_u64_le(self.forgotten.0);
+        out.put_u64_le(self.purged_up_to.0);
         out.put_u8(u8::from(self.is_loading) | u8::from(self.is_full) << 1);
     }
 
     /// Takes one off the front.
-    pub fn read(bytes: &mut Bytes) -> Option<Head> {
+    pub fn read(bytes: &mut Bytes) -> Option<SyncHeader> {
         let (kind, now_ms) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
-        let forgotten = Stamp(bytes.try_get_u64_le().ok()?);
+        let purged_up_to = Stamp(bytes.try_get_u64_le().ok()?);
         let flags = bytes.try_get_u8().ok()?;
-        (forgotten < Stamp::END).then_some(Head {
+        (purged_up_to < Stamp::END).then_some(SyncHeader {
             kind,
             now_ms,
-            forgotten,
+            purged_up_to,
             is_loading: flags & 1 != 0,
             is_full: flags & 2 != 0,
         })
@@ -59,10 +60,10 @@ pub struct Peer {
     /// It may lack something that was not sent.
     pub has_gap: Cell<bool>,
     pub sent_ms: Cell<u64>,
-    pub heard_ms: Cell<u64>,
+    pub last_seen_ms: Cell<u64>,
     pub clock: Cell<Option<Offset>>,
-    pub is_told_off: Cell<bool>,
-    pub forgotten: Cell<Stamp>,
+    pub skew_logged: Cell<bool>,
+    pub purged_up_to: Cell<Stamp>,
     /// It does not have the data yet.
     pub is_loading: Cell<bool>,
     pub is_full: Cell<bool>,
@@ -81,10 +82,10 @@ impl Peer {
             is_running: Cell::new(false),
             has_gap: Cell::new(true),
             sent_ms: Cell::new(0),
-            heard_ms: Cell::new(0),
+            last_seen_ms: Cell::new(0),
             clock: Cell::new(None),
-            is_told_off: Cell::new(false),
-            forgotten: Cell::default(),
+            skew_logged: Cell::new(false),
+            purged_up_to: Cell::default(),
             is_loading: Cell::new(true),
             is_full: Cell::new(false),
             compared_ms: Cell::new(0),
@@ -93,33 +94,33 @@ impl Peer {
     }
 
     /// Takes note of what it says of itself.
-    pub fn hear(&self, head: &Head) {
-        let now_ms = clock::steady_ms();
-        self.heard_ms.set(now_ms);
-        self.hear_clock(head.now_ms as Offset - now_ms as Offset);
-        self.forgotten.set(head.forgotten);
-        self.is_loading.set(head.is_loading);
-        self.is_full.set(head.is_full);
+    pub fn observe(&self, header: &SyncHeader) {
+        let now_ms = clock::monotonic_ms();
+        self.last_seen_ms.set(now_ms);
+        self.update_clock(header.now_ms as Offset - now_ms as Offset);
+        self.purged_up_to.set(header.purged_up_to);
+        self.is_loading.set(header.is_loading);
+        self.is_full.set(header.is_full);
     }
 
     /// Whether it said something just now.
-    pub fn is_heard(&self, now_ms: u64) -> bool {
-        let heard_ms = self.heard_ms.get();
-        heard_ms > 0 && now_ms.saturating_sub(heard_ms) < 4 * EVENTUAL_SIGN_MS
+    pub fn is_reachable(&self, now_ms: u64) -> bool {
+        let last_seen_ms = self.last_seen_ms.get();
+        last_seen_ms > 0 && now_ms.saturating_sub(last_seen_ms) < 4 * EVENTUAL_HEARTBEAT_MS
     }
 
     /// What took long on its way looks late: the latest is believed, and only slowly less.
-    fn hear_clock(&self, heard: Offset) {
-        let known = self.clock.get().unwrap_or(heard);
-        let is_late = (0..EVENTUAL_CLOCK_OFF_MS as Offset).contains(&(known - heard));
+    fn update_clock(&self, sample: Offset) {
+        let known = self.clock.get().unwrap_or(sample);
+        let is_late = (0..EVENTUAL_SKEW_WARN_MS as Offset).contains(&(known - sample));
         self.clock.set(Some(match is_late {
-            true => known - (known - heard) / 16,
-            false => heard,
+            true => known - (known - sample) / 16,
+            false => sample,
         }));
     }
 
     /// Has records go with the next call. What there is no room for, it gets when the two compare.
-    pub fn add(&self, records: Bytes) {
+    pub fn enqueue(&self, records: Bytes) {
         let bytes = self.waiting_bytes.get() + records.len();
         if bytes > EVENTUAL_WAITING_BYTES_MAX && self.waiting_bytes.get() > 0 {
             return self.has_gap.set(true);

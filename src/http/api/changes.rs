@@ -15,14 +15,14 @@ use crate::acl::User;
 use crate::changes::{Change, ChangeSet, Gone, group_of};
 use crate::command::by_name;
 use crate::embed::Changes;
-use crate::http::answer::{Outcome, Refusal, with_type};
-use crate::http::body::Pieces;
+use crate::http::body::ChunkSource;
 use crate::http::json;
-use crate::http::limits::HTTP_BEAT_S;
-use crate::http::query::Manner;
-use crate::http::session::{HttpSession, sees};
+use crate::http::limits::HTTP_KEEPALIVE_S;
+use crate::http::query::RequestOptions;
+use crate::http::response::{HttpError, HttpResult, with_type};
+use crate::http::session::{HttpSession, may_access};
 
-use super::Asked;
+use super::ApiRequest;
 
 /// What a browser sends that has lost the stream: the last `id` that it saw.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -32,53 +32,54 @@ const FIRST: HeaderName = HeaderName::from_static("quorate-first");
 
 /// Tells what comes `from` a log index on, or from now on. Who may `SCAN` may ask; keys that he may not use are left
 /// out, by his rights at that time.
-pub async fn changes(asked: Asked<'_>) -> Outcome {
-    let mut query = asked.query;
+pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
     let from = query.read_one("from", "a log index", |text| text.parse::<u64>().ok())?;
     query.finish()?;
-    let seen = asked.parts.headers.get(LAST_EVENT_ID);
-    let seen = seen.filter(|id| !id.is_empty()).map(|id| {
+    let last_id = request.parts.headers.get(LAST_EVENT_ID);
+    let last_id = last_id.filter(|id| !id.is_empty()).map(|id| {
         let index = id.to_str().ok().and_then(|id| id.parse::<u64>().ok());
-        index.ok_or_else(|| Refusal::bad_request("Last-Event-ID should be a log index"))
+        index.ok_or_else(|| HttpError::bad_request("Last-Event-ID should be a log index"))
     });
-    let seen = seen.transpose()?;
-    let from = seen.map(|index| index.saturating_add(1)).or(from);
-    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    let last_id = last_id.transpose()?;
+    let from = last_id.map(|index| index.saturating_add(1)).or(from);
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     // This `SCAN` only checks the permission.
     session.name_as_tool().await;
-    session.ask(&["SCAN", "0", "COUNT", "1"]).await?;
-    let mut changes = asked.site.node.changes(from.unwrap_or(0))?;
+    session.call(&["SCAN", "0", "COUNT", "1"]).await?;
+    let mut changes = request.state.node.changes(from.unwrap_or(0))?;
     // It comes at once: what is too long ago is an answer of its own.
-    let first = match poll_fn(|context| changes.poll_some(context)).await {
+    let first = match poll_fn(|context| changes.poll_batch(context)).await {
         Some(Ok(sets)) => sets,
-        Some(Err(gone)) => {
-            let refusal = Refusal::new(StatusCode::GONE, gone.to_string());
-            return Err(refusal.with(FIRST, &gone.first.to_string()));
+        Some(Err(gap)) => {
+            let error = HttpError::new(StatusCode::GONE, gap.to_string());
+            return Err(error.with_header(FIRST, &gap.first.to_string()));
         }
         None => {
-            return Err(Refusal::of_text(
+            return Err(HttpError::from_message(
                 "SHUTDOWN the node is shutting down".into(),
             ));
         }
     };
-    let who = session.who();
+    let current_user = session.user_lookup();
     let mut stream = Stream {
         changes,
-        beat: interval(Duration::from_secs(HTTP_BEAT_S)),
+        keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
     };
     let mut first = Some(first).filter(|sets| !sets.is_empty());
-    let pieces: Pieces = Box::new(move |context| {
-        let came = match first.take() {
+    let chunks: ChunkSource = Box::new(move |context| {
+        let batch = match first.take() {
             Some(sets) => Some(Ok(sets)),
             None => ready!(stream.poll(context)),
         };
         // Somebody who is no user any more, or may not list keys any more, hears no more.
-        let shown = came
-            .zip(who().filter(may_list))
-            .map(|(came, user)| shown(came, &user));
+        let shown = batch
+            .zip(current_user().filter(may_list))
+            .map(|(batch, user)| format_events(batch, &user));
         Poll::Ready(shown.map(Bytes::from))
     });
-    Ok(with_type("text/event-stream", pieces))
+    Ok(with_type("text/event-stream", chunks))
 }
 
 /// Whether he may `SCAN`.
@@ -90,16 +91,16 @@ fn may_list(user: &Arc<User>) -> bool {
 
 struct Stream {
     changes: Changes,
-    beat: Interval,
+    keepalive: Interval,
 }
 
 impl Stream {
     /// What comes next; nothing after a while, so that both sides see when the other one is gone.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
-        if let Poll::Ready(came) = self.changes.poll_some(context) {
-            return Poll::Ready(came);
+        if let Poll::Ready(batch) = self.changes.poll_batch(context) {
+            return Poll::Ready(batch);
         }
-        ready!(self.beat.poll_tick(context));
+        ready!(self.keepalive.poll_tick(context));
         Poll::Ready(Some(Ok(Vec::new())))
     }
 }
@@ -113,19 +114,19 @@ fn position(position: u64) -> Value {
 }
 
 /// Changes as events, as far as a user may know of them.
-fn shown(came: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
-    let sets = match came {
+fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
+    let sets = match batch {
         Ok(sets) => sets,
-        Err(gone) => {
-            let data = json!({ "first": position(gone.first) });
-            let id = gone.first - 1;
+        Err(gap) => {
+            let data = json!({ "first": position(gap.first) });
+            let id = gap.first - 1;
             return format!("id: {id}\nevent: gone\ndata: {data}\n\n");
         }
     };
     let mut text = String::new();
     for ChangeSet { index, changes } in sets {
-        let may_know = |one: &Change| one.key.as_deref().is_none_or(|key| sees(user, key));
-        let changes = changes.into_iter().filter(may_know).map(|one| {
+        let is_visible = |one: &Change| one.key.as_deref().is_none_or(|key| may_access(user, key));
+        let changes = changes.into_iter().filter(is_visible).map(|one| {
             let key = one.key.map_or(Value::Null, json::text);
             json!({ "db": one.database, "key": key, "event": one.event })
         });

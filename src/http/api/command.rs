@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 
 use crate::command::{Flags, by_name};
 use crate::embed::{Error, Reply};
-use crate::http::answer::{Outcome, Refusal, with_type};
 use crate::http::body::{Payload, receive};
 use crate::http::json;
 use crate::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_FRAME_BYTES, HTTP_PIPELINE_MAX};
-use crate::http::query::Manner;
+use crate::http::query::RequestOptions;
+use crate::http::response::{HttpError, HttpResult, with_type};
 use crate::http::session::{HttpSession, Step};
 
-use super::Asked;
+use super::ApiRequest;
 
 /// A command and its arguments.
 type Command = Vec<Vec<u8>>;
@@ -27,7 +27,7 @@ enum Commands {
 
 impl Commands {
     /// Whether one of them may wait for others, however long.
-    fn may_wait(&self) -> bool {
+    fn may_block(&self) -> bool {
         let commands = match self {
             Commands::One(command) => std::slice::from_ref(command),
             Commands::Several(commands) => commands,
@@ -41,10 +41,10 @@ impl Commands {
 }
 
 /// Commands of a pipeline that are carried out together at first.
-const AT_ONCE: usize = 8;
+const BATCH_LEN: usize = 8;
 
 /// What is done elsewhere here.
-const ELSEWHERE: &[(&str, &str)] = &[
+const UNSUPPORTED: &[(&str, &str)] = &[
     ("subscribe", "use GET /v1/subscribe?channel="),
     ("psubscribe", "use GET /v1/subscribe?pattern="),
     (
@@ -56,82 +56,82 @@ const ELSEWHERE: &[(&str, &str)] = &[
 ];
 
 /// A JSON array is a command, an array of arrays a pipeline, or with `?atomic=true` a transaction.
-pub async fn command(asked: Asked<'_>) -> Outcome {
-    let mut query = asked.query;
-    let manner = Manner::take(&mut query)?;
+pub async fn command(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
+    let options = RequestOptions::take(&mut query)?;
     let is_atomic = query.flag("atomic")?;
     query.finish()?;
-    check_type(&asked.parts.headers)?;
-    let session = HttpSession::enter(asked.site, asked.claim, manner).await?;
-    let body = receive(asked.body, &asked.site.room).await?;
-    let commands = read(&body)?;
+    check_type(&request.parts.headers)?;
+    let session = HttpSession::open(request.state, request.identity, options).await?;
+    let body = receive(request.body, &request.state.budget).await?;
+    let commands = parse_body(&body)?;
     drop(body);
     // How long replies are is known once they are there: so few at a time are awaited, but for those that may take
     // for ever.
-    let _turn = match commands.may_wait() {
+    let _permit = match commands.may_block() {
         true => None,
-        false => asked.site.turns.acquire().await.ok(),
+        false => request.state.permits.acquire().await.ok(),
     };
     let text = match commands {
         Commands::One(command) => {
-            let reply = session.ask(&command).await?;
-            json!({ "result": json::shown(reply) }).to_string()
+            let reply = session.call(&command).await?;
+            json!({ "result": json::from_reply(reply) }).to_string()
         }
         Commands::Several(commands) if is_atomic => {
             let steps = commands.iter().map(|command| {
                 let args = command.iter().map(|arg| &arg[..]);
-                Step::His(args.collect())
+                Step::User(args.collect())
             });
-            let replies = session.together(&steps.collect::<Vec<_>>()).await?;
-            let replies = replies.into_iter().map(|reply| shown(Ok(reply)));
+            let replies = session.transaction(&steps.collect::<Vec<_>>()).await?;
+            let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
             replies.collect::<Value>().to_string()
         }
-        Commands::Several(commands) => one_by_one(&session, &commands).await,
+        Commands::Several(commands) => run_pipeline(&session, &commands).await,
     };
-    let share = asked.site.room.take(text.len()).ok_or_else(|| {
+    let reservation = request.state.budget.reserve(text.len()).ok_or_else(|| {
         let text = "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
-        Refusal::of_text(text.into())
+        HttpError::from_message(text.into())
     })?;
-    let text = Payload::within(text.into_bytes(), share)?;
+    let text = Payload::with_reservation(text.into_bytes(), reservation)?;
     Ok(with_type("application/json", text))
 }
 
 /// Carries out commands, each behind the one before, until their replies are as long as a body may be.
-async fn one_by_one(session: &HttpSession<'_>, commands: &[Command]) -> String {
-    let (mut text, mut at_once) = (String::new(), AT_ONCE);
-    let mut left = commands;
-    while !left.is_empty() && text.len() < HTTP_BODY_BYTES_MAX {
-        let (now, later) = left.split_at(at_once.min(left.len()));
+async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String {
+    let (mut text, mut batch_len) = (String::new(), BATCH_LEN);
+    let mut remaining = commands;
+    while !remaining.is_empty() && text.len() < HTTP_BODY_BYTES_MAX {
+        let (batch, rest) = remaining.split_at(batch_len.min(remaining.len()));
         let before = text.len();
-        for reply in session.ask_all(now).await {
-            text += &format!(",{}", shown(reply));
+        for reply in session.call_all(batch).await {
+            text += &format!(",{}", result_json(reply));
         }
         // What has come tells how long the next replies may be.
-        at_once = match text.len() - before < HTTP_FRAME_BYTES {
-            true => at_once * AT_ONCE,
+        batch_len = match text.len() - before < HTTP_FRAME_BYTES {
+            true => batch_len * BATCH_LEN,
             false => 1,
         };
-        left = later;
+        remaining = rest;
     }
-    let late = "ERR not executed: the replies to the preceding commands are too large";
-    for _ in left {
-        text += &format!(",{}", Refusal::of_text(late.into()).json());
+    let skipped = "ERR not executed: the replies to the preceding commands are too large";
+    for _ in remaining {
+        text += &format!(",{}", HttpError::from_message(skipped.into()).json());
     }
     format!("[{}]", &text[1..])
 }
 
 /// One reply among several.
-fn shown(reply: Result<Reply, Error>) -> Value {
+fn result_json(reply: Result<Reply, Error>) -> Value {
     match reply {
-        Ok(Reply::Error(text)) => Refusal::of_text(text).json(),
-        Ok(reply) => json!({ "result": json::shown(reply) }),
-        Err(error) => Refusal::from(error).json(),
+        Ok(Reply::Error(text)) => HttpError::from_message(text).json(),
+        Ok(reply) => json!({ "result": json::from_reply(reply) }),
+        Err(error) => HttpError::from(error).json(),
     }
 }
 
 /// # Errors
 /// The body is not called JSON: a form of any web page could have sent it.
-fn check_type(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_type(headers: &HeaderMap) -> Result<(), HttpError> {
     let kind = headers
         .get(header::CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok());
@@ -142,30 +142,30 @@ fn check_type(headers: &HeaderMap) -> Result<(), Refusal> {
         return Ok(());
     }
     let text = "the header 'Content-Type: application/json' is needed";
-    Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))
+    Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))
 }
 
-fn read(body: &[u8]) -> Result<Commands, Refusal> {
-    let wrong = |error: serde_json::Error| {
-        Refusal::bad_request(format!("invalid JSON in the body: {error}"))
+fn parse_body(body: &[u8]) -> Result<Commands, HttpError> {
+    let invalid = |error: serde_json::Error| {
+        HttpError::bad_request(format!("invalid JSON in the body: {error}"))
     };
-    let value: Value = serde_json::from_slice(body).map_err(wrong)?;
+    let value: Value = serde_json::from_slice(body).map_err(invalid)?;
     let items = value.as_array().filter(|items| !items.is_empty());
     let expected = "the body should be an array of a command and its arguments, or of such arrays";
-    let items = items.ok_or_else(|| Refusal::bad_request(expected))?;
+    let items = items.ok_or_else(|| HttpError::bad_request(expected))?;
     let mut numbers = json::Numbers(body);
     if !items[0].is_array() {
         return command_of(items, 1, &mut numbers).map(Commands::One);
     }
     if items.len() > HTTP_PIPELINE_MAX {
-        return Err(Refusal::bad_request(format!(
+        return Err(HttpError::bad_request(format!(
             "at most {HTTP_PIPELINE_MAX} commands at a time"
         )));
     }
     let commands = items.iter().enumerate().map(|(at, item)| {
         let args = item.as_array().filter(|args| !args.is_empty());
         let args = args.ok_or_else(|| {
-            Refusal::bad_request(format!(
+            HttpError::bad_request(format!(
                 "command {} is not an array that begins with a name",
                 at + 1
             ))
@@ -179,15 +179,16 @@ fn command_of(
     args: &[Value],
     number: usize,
     numbers: &mut json::Numbers<'_>,
-) -> Result<Command, Refusal> {
+) -> Result<Command, HttpError> {
     let args = args.iter().enumerate().map(|(at, arg)| {
-        let wrong = |why| Refusal::bad_request(format!("argument {at} of command {number} {why}"));
-        json::argument(arg, numbers).map_err(wrong)
+        let invalid =
+            |reason| HttpError::bad_request(format!("argument {at} of command {number} {reason}"));
+        json::argument(arg, numbers).map_err(invalid)
     });
     let command: Command = args.collect::<Result<_, _>>()?;
     let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-    match ELSEWHERE.iter().find(|(other, _)| *other == name) {
-        Some((_, instead)) => Err(Refusal::bad_request(format!(
+    match UNSUPPORTED.iter().find(|(other, _)| *other == name) {
+        Some((_, instead)) => Err(HttpError::bad_request(format!(
             "{name} is not supported over HTTP: {instead}"
         ))),
         None => Ok(command),
@@ -199,18 +200,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_are_commands_or_say_what_is_wrong() {
+    fn bodies_parse_into_commands_or_descriptive_errors() {
         let command = |words: &[&str]| {
             words
                 .iter()
                 .map(|word| word.as_bytes().to_vec())
                 .collect::<Command>()
         };
-        let Ok(Commands::One(one)) = read(br#"["SET","a",1]"#) else {
+        let Ok(Commands::One(one)) = parse_body(br#"["SET","a",1]"#) else {
             panic!("no command")
         };
         assert_eq!(one, command(&["SET", "a", "1"]));
-        let Ok(Commands::Several(several)) = read(br#"[["GET","a"],["PING"]]"#) else {
+        let Ok(Commands::Several(several)) = parse_body(br#"[["GET","a"],["PING"]]"#) else {
             panic!("no commands")
         };
         assert_eq!(several, [command(&["GET", "a"]), command(&["PING"])]);
@@ -224,8 +225,12 @@ mod tests {
             ("[[\"GET\",null]]", "argument 1 of command 1"),
             ("[\"Subscribe\",\"a\"]", "/v1/subscribe"),
         ] {
-            let refusal = read(body.as_bytes()).err().unwrap().json().to_string();
-            assert!(refusal.contains(part), "{body}: {refusal}");
+            let error = parse_body(body.as_bytes())
+                .err()
+                .unwrap()
+                .json()
+                .to_string();
+            assert!(error.contains(part), "{body}: {error}");
         }
     }
 }

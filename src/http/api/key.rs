@@ -6,14 +6,14 @@ use hyper::{Method, Response, StatusCode};
 
 use crate::config::Consistency;
 use crate::embed::Reply;
-use crate::http::answer::{Answer, Outcome, Refusal};
 use crate::http::body::{Payload, receive, reserve};
-use crate::http::query::{Manner, Query, decode};
+use crate::http::query::{Query, RequestOptions, decode};
+use crate::http::response::{HttpError, HttpResponse, HttpResult};
 use crate::http::session::{HttpSession, Step};
-use crate::http::site::{Room, Share};
+use crate::http::state::{BodyBudget, BodyReservation};
 
-use super::Asked;
-use super::versions::{Conditions, changed, tag};
+use super::ApiRequest;
+use super::versions::{Conditions, precondition_failed, tag};
 
 /// What stands before a key in a path. The key may have slashes in it.
 pub const KEY_PATH: &str = "/v1/keys/";
@@ -28,46 +28,46 @@ const BYTES: &str = "application/octet-stream";
 const TTL_MS_MAX: f64 = 1e12;
 
 /// `GET`, `HEAD`, `PUT`, `DELETE`
-pub async fn key(asked: Asked<'_>) -> Outcome {
-    let Asked {
-        site,
-        claim,
+pub async fn key(request: ApiRequest<'_>) -> HttpResult {
+    let ApiRequest {
+        state,
+        identity,
         mut query,
         parts,
         body,
-    } = asked;
+    } = request;
     let key = decode(parts.uri.path().strip_prefix(KEY_PATH).unwrap_or_default())?;
-    let manner = Manner::take(&mut query)?;
+    let options = RequestOptions::take(&mut query)?;
     let conditions = Conditions::read(&parts.headers)?;
     let expiry = match parts.method {
         Method::PUT => expiry(&mut query)?,
         _ => None,
     };
     query.finish()?;
-    let session = HttpSession::enter(site, claim, manner).await?;
+    let session = HttpSession::open(state, identity, options).await?;
     match parts.method {
         Method::PUT => {
-            let value = receive(body, &site.room).await?;
+            let value = receive(body, &state.budget).await?;
             let mut set = vec![&b"SET"[..], &key, &value];
             set.extend(expiry.iter().flatten().map(String::as_bytes));
             write(&session, &key, set, conditions).await
         }
         Method::DELETE => write(&session, &key, vec![b"DEL", &key], conditions).await,
         _ => {
-            let (value, share) = read(&session, &key, &conditions, &site.room).await?;
+            let (value, reservation) = read(&session, &key, &conditions, &state.budget).await?;
             let headers = value.headers(&parts.headers);
-            if conditions.is_unwanted(Some(value.version)) {
+            if conditions.fails_if_none_match(Some(value.version)) {
                 return Ok(status(StatusCode::NOT_MODIFIED, headers));
             }
-            let mut answer = Response::new(Payload::within(value.bytes, share)?);
-            answer.headers_mut().extend(headers);
-            Ok(answer)
+            let mut response = Response::new(Payload::with_reservation(value.bytes, reservation)?);
+            response.headers_mut().extend(headers);
+            Ok(response)
         }
     }
 }
 
 /// `?ttl=`: as words of `SET`.
-fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, Refusal> {
+fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, HttpError> {
     let expected = "seconds above 0, or 'keep' for the time that is left";
     query.read_one("ttl", expected, |text| match text {
         "keep" => Some(vec!["KEEPTTL".to_string()]),
@@ -82,11 +82,11 @@ fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, Refusal> {
     })
 }
 
-fn status(status: StatusCode, headers: HeaderMap) -> Answer {
-    let mut answer = Response::new(Payload::from(""));
-    *answer.status_mut() = status;
-    answer.headers_mut().extend(headers);
-    answer
+fn status(status: StatusCode, headers: HeaderMap) -> HttpResponse {
+    let mut response = Response::new(Payload::from(""));
+    *response.status_mut() = status;
+    response.headers_mut().extend(headers);
+    response
 }
 
 /// A string with what is known of its key.
@@ -116,8 +116,8 @@ impl Value {
 fn content_type(request: &HeaderMap) -> HeaderValue {
     let accepted = request.get(header::ACCEPT).filter(|value| {
         let text = value.to_str().unwrap_or_default();
-        let is_one = |c: char| c.is_ascii_alphanumeric() || "/+-.".contains(c);
-        text.split('/').count() == 2 && text.chars().all(is_one)
+        let is_type_char = |c: char| c.is_ascii_alphanumeric() || "/+-.".contains(c);
+        text.split('/').count() == 2 && text.chars().all(is_type_char)
     });
     accepted.cloned().unwrap_or(HeaderValue::from_static(BYTES))
 }
@@ -127,42 +127,42 @@ async fn read(
     session: &HttpSession<'_>,
     key: &[u8],
     conditions: &Conditions,
-    room: &Room,
-) -> Result<(Value, Share), Refusal> {
+    budget: &BodyBudget,
+) -> Result<(Value, BodyReservation), HttpError> {
     // For a guess it need not be the newest.
     let length = session
-        .ask_freely(&[&b"STRLEN"[..], key])
+        .call_without_acl(&[&b"STRLEN"[..], key])
         .at(Consistency::Stale);
     let steps = [
-        Step::His(vec![b"GET", key]),
-        Step::Ours(vec![b"OBJECT", b"VERSION", key]),
-        Step::Ours(vec![b"PTTL", key]),
+        Step::User(vec![b"GET", key]),
+        Step::Internal(vec![b"OBJECT", b"VERSION", key]),
+        Step::Internal(vec![b"PTTL", key]),
     ];
     // Whether he may read it comes before how long it is.
     let (length, queued) = join(length, session.queue(&steps)).await;
     queued?;
     let length = length.ok().and_then(|length| length.as_int());
-    let share = reserve(room, length.unwrap_or(0) as usize)?;
-    let replies = session.execute().await?.unwrap_or_default();
+    let reservation = reserve(budget, length.unwrap_or(0) as usize)?;
+    let replies = session.exec().await?.unwrap_or_default();
     let [value, version, ttl] =
         <[Reply; 3]>::try_from(replies).unwrap_or([Reply::Nil, Reply::Nil, Reply::Nil]);
     if let Reply::Error(text) = value {
-        return Err(Refusal::of_text(text));
+        return Err(HttpError::from_message(text));
     }
-    conditions.check_expected(version.as_int())?;
+    conditions.check_if_match(version.as_int())?;
     let (Reply::Bytes(bytes), Some(version)) = (value, version.as_int()) else {
-        return Err(absent());
+        return Err(not_found());
     };
     let value = Value {
         bytes,
         version,
         ttl_ms: ttl.as_int().filter(|ms| *ms >= 0),
     };
-    Ok((value, share))
+    Ok((value, reservation))
 }
 
-fn absent() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "no such key")
+fn not_found() -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, "no such key")
 }
 
 /// Carries out a `SET` or `DEL` where the key is as expected.
@@ -171,12 +171,12 @@ async fn write(
     key: &[u8],
     command: Vec<&[u8]>,
     conditions: Conditions,
-) -> Outcome {
+) -> HttpResult {
     let is_delete = command.len() == 2;
-    let version = match conditions.are_there() {
+    let version = match conditions.is_conditional() {
         true => {
-            session.ask_freely(&[b"WATCH", key]).await?;
-            let version = session.ask_freely(&[&b"OBJECT"[..], b"VERSION", key]);
+            session.call_without_acl(&[b"WATCH", key]).await?;
+            let version = session.call_without_acl(&[&b"OBJECT"[..], b"VERSION", key]);
             version.await?.as_int()
         }
         false => None,
@@ -184,27 +184,27 @@ async fn write(
     // Whether he may write comes before what the key is like.
     session
         .queue(&[
-            Step::Ours(vec![b"EXISTS", key]),
-            Step::His(command),
-            Step::Ours(vec![b"OBJECT", b"VERSION", key]),
+            Step::Internal(vec![b"EXISTS", key]),
+            Step::User(command),
+            Step::Internal(vec![b"OBJECT", b"VERSION", key]),
         ])
         .await?;
-    if conditions.are_there() {
+    if conditions.is_conditional() {
         conditions.check(version)?;
     }
-    let replies = session.execute().await?.ok_or_else(changed)?;
+    let replies = session.exec().await?.ok_or_else(precondition_failed)?;
     if let Some(Reply::Error(text)) = replies.get(1) {
-        return Err(Refusal::of_text(text.clone()));
+        return Err(HttpError::from_message(text.clone()));
     }
-    let was_there = replies.first().and_then(Reply::as_int) == Some(1);
+    let existed = replies.first().and_then(Reply::as_int) == Some(1);
     let mut headers = HeaderMap::new();
     if let Some(version) = replies.get(2).and_then(Reply::as_int)
         && let Ok(tag) = tag(version).parse()
     {
         headers.insert(header::ETAG, tag);
     }
-    match (is_delete, was_there) {
-        (true, false) => Err(absent()),
+    match (is_delete, existed) {
+        (true, false) => Err(not_found()),
         (false, false) => Ok(status(StatusCode::CREATED, headers)),
         _ => Ok(status(StatusCode::NO_CONTENT, headers)),
     }

@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 
 use crate::embed::Reply;
-use crate::http::answer::{Outcome, Refusal, with_json};
 use crate::http::json;
 use crate::http::limits::HTTP_KEYS_MAX;
-use crate::http::query::Manner;
+use crate::http::query::RequestOptions;
+use crate::http::response::{HttpError, HttpResult, with_json};
 use crate::http::session::HttpSession;
 use crate::value::CustomType;
 
-use super::Asked;
+use super::ApiRequest;
 
 /// How many places are looked at where the request does not say, as of `SCAN`.
 const COUNT: usize = 10;
@@ -21,9 +21,9 @@ const CONSOLE: &str = "quorate-console";
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
 /// As `SCAN`: a cursor of `"0"` says that there are no more. Only keys that the user may use are named.
-pub async fn keys(asked: Asked<'_>) -> Outcome {
-    let mut query = asked.query;
-    let manner = Manner::take(&mut query)?;
+pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
+    let options = RequestOptions::take(&mut query)?;
     let cursor = query.one("cursor")?.unwrap_or_else(|| b"0".to_vec());
     let expected = format!("1 to {HTTP_KEYS_MAX}");
     let read = |text: &str| {
@@ -37,16 +37,16 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
         .to_string();
     let pattern = query.one("match")?;
     let kind = query.read_one("type", &TYPES.join(", "), |text| {
-        let own = || CustomType::find(text.as_bytes()).map(|own| own.name);
+        let custom = || CustomType::find(text.as_bytes()).map(|custom| custom.name);
         TYPES
             .iter()
             .find(|kind| **kind == text)
             .copied()
-            .or_else(own)
+            .or_else(custom)
     })?;
     query.finish()?;
-    let session = HttpSession::enter(asked.site, asked.claim, manner).await?;
-    if asked.parts.headers.contains_key(CONSOLE) {
+    let session = HttpSession::open(request.state, request.identity, options).await?;
+    if request.parts.headers.contains_key(CONSOLE) {
         session.name_as_tool().await;
     }
     let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
@@ -56,11 +56,11 @@ pub async fn keys(asked: Asked<'_>) -> Outcome {
     if let Some(kind) = &kind {
         scan.extend([b"TYPE", kind.as_bytes()]);
     }
-    let reply = session.ask(&scan).await?;
+    let reply = session.call(&scan).await?;
     let [next, found] = reply.items() else {
-        return Err(Refusal::bad_request("unexpected reply to SCAN"));
+        return Err(HttpError::bad_request("unexpected reply to SCAN"));
     };
-    let may_see = session.may_see();
+    let may_see = session.key_filter();
     let names = found.items().iter().filter_map(Reply::as_bytes);
     let names = names
         .filter(|name| may_see(name))

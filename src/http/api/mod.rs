@@ -10,11 +10,11 @@ mod versions;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 
-use super::answer::{Outcome, with_type};
-use super::auth::Claim;
-use super::query::{Manner, Query};
+use super::auth::ClaimedIdentity;
+use super::query::{Query, RequestOptions};
+use super::response::{HttpResult, with_type};
 use super::session::HttpSession;
-use super::site::Site;
+use super::state::HttpState;
 
 pub use changes::changes;
 pub use command::command;
@@ -23,9 +23,9 @@ pub use keys::keys;
 pub use subscribe::subscribe;
 
 /// A request that was let in.
-pub struct Asked<'s> {
-    pub site: &'s Site,
-    pub claim: Claim,
+pub struct ApiRequest<'s> {
+    pub state: &'s HttpState,
+    pub identity: ClaimedIdentity,
     pub query: Query,
     pub parts: Parts,
     pub body: Incoming,
@@ -35,18 +35,20 @@ pub struct Asked<'s> {
 pub const OPENAPI: &str = include_str!("openapi.json");
 
 /// `GET /v1/openapi.json`
-pub async fn openapi(asked: Asked<'_>) -> Outcome {
-    asked.query.finish()?;
-    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
-    session.is_known().await?;
+pub async fn openapi(request: ApiRequest<'_>) -> HttpResult {
+    request.query.finish()?;
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
+    session.check_authenticated().await?;
     Ok(with_type("application/json", OPENAPI))
 }
 
 /// `GET /metrics`: for whoever may ask for `INFO`.
-pub async fn metrics(asked: Asked<'_>) -> Outcome {
-    asked.query.finish()?;
-    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
-    let text = session.ask(&["INFO", "prometheus"]).await?;
+pub async fn metrics(request: ApiRequest<'_>) -> HttpResult {
+    request.query.finish()?;
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
+    let text = session.call(&["INFO", "prometheus"]).await?;
     let text = text.as_bytes().unwrap_or_default().to_vec();
     Ok(with_type("text/plain; version=0.0.4; charset=utf-8", text))
 }

@@ -13,71 +13,73 @@ use tokio::net::UnixStream;
 use tokio::time::{Interval, interval};
 
 use crate::embed::Reply;
-use crate::http::answer::{Outcome, Refusal, with_type};
-use crate::http::body::Pieces;
+use crate::http::body::ChunkSource;
 use crate::http::json;
-use crate::http::limits::HTTP_BEAT_S;
-use crate::http::query::Manner;
+use crate::http::limits::HTTP_KEEPALIVE_S;
+use crate::http::query::RequestOptions;
+use crate::http::response::{HttpError, HttpResult, with_type};
 use crate::http::session::HttpSession;
 use crate::inprocess::parse;
 use crate::resp::reply_bytes;
 
-use super::Asked;
+use super::ApiRequest;
 
 /// Read at a time.
 const READ_BYTES: usize = 16 * 1024;
 
 /// Listens to each `channel` and each `pattern`. The first answer comes when it does.
-pub async fn subscribe(asked: Asked<'_>) -> Outcome {
-    let mut query = asked.query;
+pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
     let (channels, patterns) = (query.all("channel"), query.all("pattern"));
     query.finish()?;
     if channels.is_empty() && patterns.is_empty() {
-        return Err(Refusal::bad_request(
+        return Err(HttpError::bad_request(
             "at least one 'channel' or 'pattern' is required",
         ));
     }
-    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     let commands = [(&b"SUBSCRIBE"[..], &channels), (b"PSUBSCRIBE", &patterns)];
     let commands = commands.into_iter().filter(|(_, names)| !names.is_empty());
     let commands = commands.map(|(name, names)| {
         let names = names.iter().map(|name| &name[..]);
         std::iter::once(name).chain(names).collect()
     });
-    let failed =
-        |error: io::Error| Refusal::of_text(format!("BUSY cannot open a connection: {error}"));
+    let failed = |error: io::Error| {
+        HttpError::from_message(format!("BUSY cannot open a connection: {error}"))
+    };
     let socket = session
         .connect(&commands.collect::<Vec<_>>())
         .map_err(failed)?;
     socket.set_nonblocking(true).map_err(failed)?;
-    let mut line = Line {
+    let mut subscriber = Subscriber {
         socket: UnixStream::from_std(socket).map_err(failed)?,
         received: Vec::new(),
-        beat: interval(Duration::from_secs(HTTP_BEAT_S)),
+        keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
     };
-    for _ in 0..session.greetings() + channels.len() + patterns.len() {
-        match poll_fn(|context| line.poll_message(context)).await {
-            Some(Reply::Error(text)) => return Err(Refusal::of_text(text)),
+    for _ in 0..session.auth_reply_count() + channels.len() + patterns.len() {
+        match poll_fn(|context| subscriber.poll_message(context)).await {
+            Some(Reply::Error(text)) => return Err(HttpError::from_message(text)),
             Some(_) => {}
             None => {
-                return Err(Refusal::of_text(
+                return Err(HttpError::from_message(
                     "SHUTDOWN the node closed the connection".into(),
                 ));
             }
         }
     }
-    let pieces: Pieces = Box::new(move |context| line.poll_events(context));
-    Ok(with_type("text/event-stream", pieces))
+    let chunks: ChunkSource = Box::new(move |context| subscriber.poll_events(context));
+    Ok(with_type("text/event-stream", chunks))
 }
 
 /// A connection that listens.
-struct Line {
+struct Subscriber {
     socket: UnixStream,
     received: Vec<u8>,
-    beat: Interval,
+    keepalive: Interval,
 }
 
-impl Line {
+impl Subscriber {
     /// The next message; `None` when the node has ended the connection.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Reply>> {
         loop {
@@ -102,7 +104,7 @@ impl Line {
         match self.poll_message(context) {
             Poll::Ready(message) => Poll::Ready(message.map(|message| event(message).into())),
             Poll::Pending => {
-                ready!(self.beat.poll_tick(context));
+                ready!(self.keepalive.poll_tick(context));
                 Poll::Ready(Some(Bytes::from_static(b":\n\n")))
             }
         }
@@ -114,7 +116,7 @@ fn event(message: Reply) -> String {
     let Reply::Array(parts) = message else {
         return ":\n\n".into();
     };
-    let parts: Vec<Value> = parts.into_iter().map(json::shown).collect();
+    let parts: Vec<Value> = parts.into_iter().map(json::from_reply).collect();
     let data = match &parts[..] {
         [_, channel, message] => json!({ "channel": channel, "message": message }),
         [_, pattern, channel, message] => {

@@ -3,34 +3,34 @@
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap, HeaderName};
 
-use crate::http::answer::Refusal;
+use crate::http::response::HttpError;
 
 /// What a request says of the version that it expects.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     /// One of these, or any (`*`).
-    expected: Option<Versions>,
+    if_match: Option<Versions>,
     /// None of these, or none at all.
-    unwanted: Option<Versions>,
+    if_none_match: Option<Versions>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Versions {
     Any,
     /// What is no version of ours is the version of no key.
-    These(Vec<Option<i64>>),
+    List(Vec<Option<i64>>),
 }
 
 impl Versions {
-    fn read(headers: &HeaderMap, name: HeaderName) -> Result<Option<Versions>, Refusal> {
+    fn read(headers: &HeaderMap, name: HeaderName) -> Result<Option<Versions>, HttpError> {
         let mut found = Vec::new();
         for value in headers.get_all(&name) {
-            let wrong = || {
+            let invalid = || {
                 let text =
                     format!("{name} should be *, or versions in quotation marks as ETag has them");
-                Refusal::bad_request(text)
+                HttpError::bad_request(text)
             };
-            let value = value.to_str().map_err(|_| wrong())?;
+            let value = value.to_str().map_err(|_| invalid())?;
             if value.trim() == "*" {
                 return Ok(Some(Versions::Any));
             }
@@ -39,18 +39,18 @@ impl Versions {
                 let tag = one.strip_prefix("W/").unwrap_or(one);
                 let is_number = !tag.is_empty() && tag.bytes().all(|byte| byte.is_ascii_digit());
                 let quoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
-                let tag = quoted.or(is_number.then_some(tag)).ok_or_else(wrong)?;
+                let tag = quoted.or(is_number.then_some(tag)).ok_or_else(invalid)?;
                 found.push(tag.parse().ok());
             }
         }
-        Ok((!found.is_empty()).then_some(Versions::These(found)))
+        Ok((!found.is_empty()).then_some(Versions::List(found)))
     }
 
-    fn has(&self, version: Option<i64>) -> bool {
+    fn contains(&self, version: Option<i64>) -> bool {
         match (self, version) {
             (_, None) => false,
             (Versions::Any, _) => true,
-            (Versions::These(these), version) => these.contains(&version),
+            (Versions::List(versions), version) => versions.contains(&version),
         }
     }
 }
@@ -58,14 +58,14 @@ impl Versions {
 impl Conditions {
     /// # Errors
     /// A header that cannot be read.
-    pub fn read(headers: &HeaderMap) -> Result<Conditions, Refusal> {
+    pub fn read(headers: &HeaderMap) -> Result<Conditions, HttpError> {
         Ok(Conditions {
-            expected: Versions::read(headers, header::IF_MATCH)?,
-            unwanted: Versions::read(headers, header::IF_NONE_MATCH)?,
+            if_match: Versions::read(headers, header::IF_MATCH)?,
+            if_none_match: Versions::read(headers, header::IF_NONE_MATCH)?,
         })
     }
 
-    pub fn are_there(&self) -> bool {
+    pub fn is_conditional(&self) -> bool {
         *self != Conditions::default()
     }
 
@@ -73,30 +73,38 @@ impl Conditions {
     ///
     /// # Errors
     /// It is not.
-    pub fn check(&self, version: Option<i64>) -> Result<(), Refusal> {
-        let is_expected = self.expected.as_ref().is_none_or(|one| one.has(version));
-        match is_expected && !self.is_unwanted(version) {
+    pub fn check(&self, version: Option<i64>) -> Result<(), HttpError> {
+        let is_expected = self
+            .if_match
+            .as_ref()
+            .is_none_or(|one| one.contains(version));
+        match is_expected && !self.fails_if_none_match(version) {
             true => Ok(()),
-            false => Err(changed()),
+            false => Err(precondition_failed()),
         }
     }
 
     /// Whether the client has this version already, or said that there should be none.
-    pub fn is_unwanted(&self, version: Option<i64>) -> bool {
-        self.unwanted.as_ref().is_some_and(|one| one.has(version))
+    pub fn fails_if_none_match(&self, version: Option<i64>) -> bool {
+        self.if_none_match
+            .as_ref()
+            .is_some_and(|one| one.contains(version))
     }
 
     /// The same without what the client has already: for reads, where that is no error.
-    pub fn check_expected(&self, version: Option<i64>) -> Result<(), Refusal> {
-        let is_expected = self.expected.as_ref().is_none_or(|one| one.has(version));
-        is_expected.then_some(()).ok_or_else(changed)
+    pub fn check_if_match(&self, version: Option<i64>) -> Result<(), HttpError> {
+        let is_expected = self
+            .if_match
+            .as_ref()
+            .is_none_or(|one| one.contains(version));
+        is_expected.then_some(()).ok_or_else(precondition_failed)
     }
 }
 
 /// The key is not what the client takes it for.
-pub fn changed() -> Refusal {
+pub fn precondition_failed() -> HttpError {
     let text = "precondition failed: the key's version does not satisfy If-Match or If-None-Match; nothing was done";
-    Refusal::new(StatusCode::PRECONDITION_FAILED, text)
+    HttpError::new(StatusCode::PRECONDITION_FAILED, text)
 }
 
 /// A version as `ETag` shows it.
@@ -109,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_expected_or_not() {
+    fn if_match_and_if_none_match_compare_versions() {
         let read = |name: HeaderName, value: &str| {
             let headers: HeaderMap = [(name, value.parse().unwrap())].into_iter().collect();
             Conditions::read(&headers)
@@ -133,9 +141,11 @@ mod tests {
         assert!(!matches("\"7\"", Some(8)) && !matches("\"x\"", None) && !matches("*", None));
         assert!(differs("*", None) && differs("\"7\"", Some(8)) && differs("\"7\"", None));
         assert!(!differs("*", Some(1)) && !differs("\"7\"", Some(7)));
-        assert!(Conditions::default().check(None).is_ok() && !Conditions::default().are_there());
-        for wrong in ["x", "", "\"", "\"1\",", "*,*"] {
-            assert!(read(header::IF_MATCH, wrong).is_err(), "{wrong}");
+        assert!(
+            Conditions::default().check(None).is_ok() && !Conditions::default().is_conditional()
+        );
+        for invalid in ["x", "", "\"", "\"1\",", "*,*"] {
+            assert!(read(header::IF_MATCH, invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use hyper::header;
 
-use super::answer::{Outcome, with_type};
-use super::api::Asked;
-use super::query::Manner;
+use super::api::ApiRequest;
+use super::query::RequestOptions;
+use super::response::{HttpResult, with_type};
 use super::session::HttpSession;
 
 const STYLE: &str = include_str!("style.css");
@@ -28,22 +28,23 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// `GET /`
-pub async fn console(asked: Asked<'_>) -> Outcome {
-    asked.query.finish()?;
-    let session = HttpSession::enter(asked.site, asked.claim, Manner::default()).await?;
-    session.is_known().await?;
+pub async fn console(request: ApiRequest<'_>) -> HttpResult {
+    request.query.finish()?;
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
+    session.check_authenticated().await?;
     // Only what came with this page runs in it, whatever a value that it shows may hold.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let page = PAGE.replace("nonce=\"NONCE\"", &format!("nonce=\"{nonce}\""));
-    let mut answer = with_type("text/html; charset=utf-8", page.into_bytes());
+    let mut response = with_type("text/html; charset=utf-8", page.into_bytes());
     let policy = format!(
         "default-src 'none'; connect-src 'self'; img-src data:; script-src 'nonce-{nonce}'; \
          style-src 'nonce-{nonce}'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
     if let Ok(policy) = policy.parse() {
-        answer
+        response
             .headers_mut()
             .insert(header::CONTENT_SECURITY_POLICY, policy);
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -21,18 +21,18 @@ impl Clock {
         Clock(minutes << 8 | u32::from(counter))
     }
 
-    /// Seconds since the last access, of a clock of `Recording::Recency` (`OBJECT IDLETIME`).
+    /// Seconds since the last access, of a clock of `AccessTracking::Recency` (`OBJECT IDLETIME`).
     pub fn idle_s(self, now_ms: u64) -> u64 {
-        let passed = Clock::idle_since(now_ms, 0).0.wrapping_sub(self.0);
-        u64::from(passed & ((1 << SECONDS_BITS) - 1))
+        let elapsed = Clock::idle_since(now_ms, 0).0.wrapping_sub(self.0);
+        u64::from(elapsed & ((1 << SECONDS_BITS) - 1))
     }
 
-    /// The counter as it is by now, of a clock of `Recording::Frequency` (`OBJECT FREQ`).
+    /// The counter as it is by now, of a clock of `AccessTracking::Frequency` (`OBJECT FREQ`).
     pub fn frequency(self, now_ms: u64, decay_minutes: u32) -> u8 {
-        let passed = ((now_ms / 60_000) as u32).wrapping_sub(self.0 >> 8);
-        let passed = passed & ((1 << MINUTES_BITS) - 1);
-        let fallen = passed.checked_div(decay_minutes).unwrap_or(0);
-        (self.0 as u8).saturating_sub(fallen.min(255) as u8)
+        let elapsed = ((now_ms / 60_000) as u32).wrapping_sub(self.0 >> 8);
+        let elapsed = elapsed & ((1 << MINUTES_BITS) - 1);
+        let decay = elapsed.checked_div(decay_minutes).unwrap_or(0);
+        (self.0 as u8).saturating_sub(decay.min(255) as u8)
     }
 
     #[inline]

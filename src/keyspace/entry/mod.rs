@@ -5,7 +5,7 @@
 //! | 8 | from the lowest bit on: 6 of the key's length, 7 of the value's length or what it is, 3 for fields that are there, 48 of the version |
 //! | 0, 8 | where a length finds no room in the first word: both, of 4 bytes each |
 //! | 0, 2 | the version's other 16 bits, where they are not 0 |
-//! | 0, 5, 8 | expiry: none, ms since [`NEAR_BEGIN_MS`], or Unix ms |
+//! | 0, 5, 8 | expiry: none, ms since [`EXPIRY_EPOCH_MS`], or Unix ms |
 //! | 0, 3 | clock of accesses ([`Clock`]) |
 //! | .. | key |
 //! | .. | value: the bytes of a string, a number in as few bytes as hold it, or 8 bytes that lead to a structure |
@@ -13,11 +13,11 @@
 //! Numbers are little-endian, and nothing is aligned. A string of 32 bytes with a key of 16 takes 56.
 
 mod clock;
-mod look;
 mod shape;
+mod view;
 
 pub use clock::Clock;
-pub use look::EntryRef;
+pub use view::EntryRef;
 
 use std::alloc::{alloc, dealloc, handle_alloc_error};
 use std::mem::ManuallyDrop;
@@ -26,14 +26,14 @@ use std::ptr::{self, NonNull};
 use crate::value::{Hash, List, Set, SortedSet, StringRef, Structure, Text, Value};
 
 use shape::{
-    APART, BYTES, Body, CLOCK, CLOCK_BYTES, EXPIRY, HASH, LIST, NEAR_BEGIN_MS, NUMBER, OWN, SET,
-    SORTED_SET, Shape, VERSION_SHIFT, WIDE, WITHIN_MAX, WORD_BYTES, fields_for, fold,
-    is_wide_version,
+    BYTES, Body, CLOCK, CLOCK_BYTES, CUSTOM, EXPIRY, EXPIRY_EPOCH_MS, HASH, HEAP_STRING,
+    INLINE_BYTES_MAX, LIST, NUMBER, SET, SORTED_SET, Shape, VERSION_SHIFT, WIDE, WORD_BYTES,
+    fields_for, fold, is_wide_version,
 };
 
 /// What an entry bears besides key and value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Marks {
+pub struct EntryMeta {
     /// Place in the log of the last change.
     pub version: u64,
     /// Unix ms; 0 = never.
@@ -41,12 +41,12 @@ pub struct Marks {
     pub clock: Option<Clock>,
 }
 
-impl Marks {
+impl EntryMeta {
     /// Of a key that does not expire.
-    pub fn of_version(version: u64) -> Marks {
-        Marks {
+    pub fn of_version(version: u64) -> EntryMeta {
+        EntryMeta {
             version,
-            ..Marks::default()
+            ..EntryMeta::default()
         }
     }
 
@@ -63,24 +63,24 @@ pub struct Entry(NonNull<u8>);
 unsafe impl Send for Entry where Value: Send {}
 
 impl Entry {
-    pub fn new(key: &[u8], value: Value, marks: Marks) -> Entry {
+    pub fn new(key: &[u8], value: Value, meta: EntryMeta) -> Entry {
         Body::with(value, |body| {
-            Entry::build(key, body.kind, body.bytes(), marks)
+            Entry::build(key, body.kind, body.bytes(), meta)
         })
     }
 
     /// An entry that holds a string.
     #[inline]
-    pub fn of_string(key: &[u8], bytes: &[u8], marks: Marks) -> Entry {
+    pub fn of_string(key: &[u8], bytes: &[u8], meta: EntryMeta) -> Entry {
         let body = Body::of_string(StringRef::of(bytes));
-        Entry::build(key, body.kind, body.bytes(), marks)
+        Entry::build(key, body.kind, body.bytes(), meta)
     }
 
     #[inline]
-    fn build(key: &[u8], kind: u8, value: &[u8], marks: Marks) -> Entry {
+    fn build(key: &[u8], kind: u8, value: &[u8], meta: EntryMeta) -> Entry {
         let shape = Shape {
             kind,
-            fields: marks.fields(),
+            fields: meta.fields(),
             key_bytes: key.len(),
             value_bytes: value.len(),
         };
@@ -91,7 +91,7 @@ impl Entry {
                 handle_alloc_error(shape.layout())
             };
             let entry = Entry(at);
-            entry.put_head(shape, marks);
+            entry.put_header(shape, meta);
             entry.put(shape.key_at(), key);
             entry.put(shape.value_at(), value);
             entry
@@ -103,23 +103,23 @@ impl Entry {
     /// # Safety
     /// The memory has the shape's size, and the shape the fields that the marks need.
     #[inline]
-    unsafe fn put_head(&self, shape: Shape, marks: Marks) {
+    unsafe fn put_header(&self, shape: Shape, meta: EntryMeta) {
         // SAFETY: within the size.
         unsafe {
-            let word = u64::from(shape.first_bytes()) | fold(marks.version) << VERSION_SHIFT;
+            let word = u64::from(shape.first_bytes()) | fold(meta.version) << VERSION_SHIFT;
             self.put(0, &word.to_le_bytes());
             if shape.fields == 0 && !shape.is_long() {
                 return;
             }
             self.put_shape(shape);
             if shape.has(WIDE) {
-                let upper = (fold(marks.version) >> (64 - VERSION_SHIFT)) as u16;
+                let upper = (fold(meta.version) >> (64 - VERSION_SHIFT)) as u16;
                 self.put(shape.fields_at(), &upper.to_le_bytes());
             }
             if shape.has(EXPIRY) {
-                self.put_expiry(shape, marks.expires_at_ms);
+                self.put_expiry(shape, meta.expires_at_ms);
             }
-            if let Some(clock) = marks.clock {
+            if let Some(clock) = meta.clock {
                 self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes());
             }
         }
@@ -151,8 +151,8 @@ impl Entry {
             if shape.has(WIDE) {
                 self.put(shape.expiry_at(), &expires_at_ms.to_le_bytes());
             } else {
-                let near = expires_at_ms.wrapping_sub(NEAR_BEGIN_MS).to_le_bytes();
-                self.put(shape.expiry_at(), &near[..5]);
+                let relative = expires_at_ms.wrapping_sub(EXPIRY_EPOCH_MS).to_le_bytes();
+                self.put(shape.expiry_at(), &relative[..5]);
             }
         }
     }
@@ -167,17 +167,17 @@ impl Entry {
 
     /// The entry for looking at.
     #[inline]
-    pub fn look(&self) -> EntryRef<'_> {
+    pub fn view(&self) -> EntryRef<'_> {
         EntryRef::new(self.0)
     }
 
     /// Sets the version. As all that changes an entry, it answers how many bytes more the entry takes.
     #[inline]
     pub fn set_version(&mut self, version: u64) -> isize {
-        let shape = self.look().shape();
+        let shape = self.view().shape();
         if !shape.has(WIDE) && is_wide_version(version) {
-            let marks = self.look().marks();
-            return self.renew(Marks { version, ..marks });
+            let meta = self.view().meta();
+            return self.reallocate(EntryMeta { version, ..meta });
         }
         let folded = fold(version).to_le_bytes();
         let (lower, upper) = folded.split_at(WORD_BYTES - 2);
@@ -193,96 +193,96 @@ impl Entry {
 
     /// Moves the expiry; 0 takes it away.
     pub fn set_expiry(&mut self, expires_at_ms: u64) -> isize {
-        let (shape, marks) = (self.look().shape(), self.look().marks());
-        let fields = fields_for(expires_at_ms, marks.version);
-        let has_room = shape.has(EXPIRY) && fields & EXPIRY != 0 && fields & !shape.fields == 0;
-        if has_room {
+        let (shape, meta) = (self.view().shape(), self.view().meta());
+        let fields = fields_for(expires_at_ms, meta.version);
+        let fits = shape.has(EXPIRY) && fields & EXPIRY != 0 && fields & !shape.fields == 0;
+        if fits {
             // SAFETY: it is the entry's own shape, which has what the expiry needs.
             unsafe { self.put_expiry(shape, expires_at_ms) };
             return 0;
         }
-        self.renew(Marks {
+        self.reallocate(EntryMeta {
             expires_at_ms,
-            ..marks
+            ..meta
         })
     }
 
     /// Sets the clock of accesses.
     #[inline]
     pub fn set_clock(&mut self, clock: Clock) -> isize {
-        let shape = self.look().shape();
+        let shape = self.view().shape();
         if shape.has(CLOCK) {
             // SAFETY: the shape says that there is one.
             unsafe { self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes()) };
             return 0;
         }
-        let marks = self.look().marks();
-        self.renew(Marks {
+        let meta = self.view().meta();
+        self.reallocate(EntryMeta {
             clock: Some(clock),
-            ..marks
+            ..meta
         })
     }
 
     /// Moves to memory with room for other marks.
     #[cold]
-    fn renew(&mut self, marks: Marks) -> isize {
-        let old = self.look();
+    fn reallocate(&mut self, meta: EntryMeta) -> isize {
+        let old = self.view();
         // The value goes over with what it leads to.
-        let next = Entry::build(old.key(), old.shape().kind, old.value_bytes(), marks);
-        let grown = growth(old.shape().size(), next.look().shape().size());
+        let next = Entry::build(old.key(), old.shape().kind, old.value_bytes(), meta);
+        let grown = growth(old.shape().size(), next.view().shape().size());
         std::mem::replace(self, next).free();
         grown
     }
 
     /// Sets the value and the expiry.
     pub fn set(&mut self, value: Value, expires_at_ms: u64) -> isize {
-        let before = self.look().bytes();
+        let before = self.view().bytes();
         Body::with(value, |body| self.set_body(body, expires_at_ms));
-        growth(before, self.look().bytes())
+        growth(before, self.view().bytes())
     }
 
     /// Sets the value to a string, and takes the expiry away.
     #[inline]
     pub fn set_string(&mut self, bytes: &[u8]) -> isize {
-        let shape = self.look().shape();
+        let shape = self.view().shape();
         let string = StringRef::of(bytes);
-        let is_alike =
+        let same_layout =
             shape.kind == BYTES && shape.value_bytes == bytes.len() && !shape.has(EXPIRY);
-        if is_alike && matches!(string, StringRef::Bytes(_)) {
+        if same_layout && matches!(string, StringRef::Bytes(_)) {
             // SAFETY: there is a value of this length; the bytes are a request's.
             unsafe { self.put(shape.value_at(), bytes) };
             return 0;
         }
-        let before = self.look().bytes();
-        if shape.kind == APART && !shape.has(EXPIRY) && bytes.len() > WITHIN_MAX {
+        let before = self.view().bytes();
+        if shape.kind == HEAP_STRING && !shape.has(EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
             self.text_mut().assign(bytes);
         } else {
             self.set_body(&Body::of_string(string), 0);
         }
-        growth(before, self.look().bytes())
+        growth(before, self.view().bytes())
     }
 
     fn set_body(&mut self, body: &Body<'_>, expires_at_ms: u64) {
-        let before = self.look().shape();
-        let marks = Marks {
+        let before = self.view().shape();
+        let meta = EntryMeta {
             expires_at_ms,
-            ..self.look().marks()
+            ..self.view().meta()
         };
         let shape = Shape {
             kind: body.kind,
-            fields: marks.fields(),
+            fields: meta.fields(),
             key_bytes: before.key_bytes,
             value_bytes: body.bytes().len(),
         };
-        let old = self.take_apart();
+        let old = self.take_heap_value();
         if shape.key_at() == before.key_at() && shape.size() == before.size() {
             // SAFETY: the size is the same, and the key stays where it is.
             unsafe {
-                self.put_head(shape, marks);
+                self.put_header(shape, meta);
                 self.put(shape.value_at(), body.bytes());
             }
         } else {
-            let next = Entry::build(self.look().key(), body.kind, body.bytes(), marks);
+            let next = Entry::build(self.view().key(), body.kind, body.bytes(), meta);
             std::mem::replace(self, next).free();
         }
         drop(old);
@@ -291,56 +291,56 @@ impl Entry {
     /// The string for changing in place, which from then on lies apart. A value of another type makes way
     /// for an empty string.
     pub fn text_mut(&mut self) -> &mut Text {
-        if self.look().shape().kind != APART {
-            let string = self.look().string().unwrap_or(StringRef::Bytes(b""));
+        if self.view().shape().kind != HEAP_STRING {
+            let string = self.view().string().unwrap_or(StringRef::Bytes(b""));
             let text = Box::new(string.to_text());
-            let expires_at_ms = self.look().expires_at_ms();
-            self.set_body(&Body::apart(APART, text), expires_at_ms);
+            let expires_at_ms = self.view().expires_at_ms();
+            self.set_body(&Body::boxed(HEAP_STRING, text), expires_at_ms);
         }
         // SAFETY: the address of a `Text` that the entry owns, and that is borrowed with it.
-        unsafe { &mut *self.look().apart::<Text>() }
+        unsafe { &mut *self.view().heap_ptr::<Text>() }
     }
 
     /// The structure for changing; `None` where the value is another.
     #[inline]
     pub fn structure_mut<K: Structure>(&mut self) -> Option<&mut K> {
-        let is_one = self.look().shape().kind == LIST + K::TYPE as u8;
+        let is_match = self.view().shape().kind == LIST + K::TYPE as u8;
         // SAFETY: the kind says that a `K` is there; the entry owns it, and it is borrowed with it.
-        is_one.then(|| unsafe { &mut *self.look().structure::<K>() })
+        is_match.then(|| unsafe { &mut *self.view().structure::<K>() })
     }
 
     /// Shows the key, and the value as one that stands alone.
-    pub fn lend<R>(&mut self, show: impl FnOnce(&[u8], &Value) -> R) -> R {
-        let entry = self.look();
+    pub fn with_value<R>(&mut self, visit: impl FnOnce(&[u8], &Value) -> R) -> R {
+        let entry = self.view();
         let value = match entry.shape().kind {
-            BYTES | NUMBER => return show(entry.key(), &entry.value().to_value()),
+            BYTES | NUMBER => return visit(entry.key(), &entry.value().to_value()),
             // SAFETY: the value stays the entry's, since this one is not dropped. Nobody else sees it
             // meanwhile: the entry is borrowed for changing.
-            APART => unsafe { Value::String(ptr::read(entry.apart())) },
+            HEAP_STRING => unsafe { Value::String(ptr::read(entry.heap_ptr())) },
             // SAFETY: the same.
-            _ => unsafe { self.structure() },
+            _ => unsafe { self.read_structure() },
         };
-        show(entry.key(), &ManuallyDrop::new(value))
+        visit(entry.key(), &ManuallyDrop::new(value))
     }
 
     /// The value, and when it expires.
     pub fn into_value(mut self) -> (Value, u64) {
-        let expires_at_ms = self.look().expires_at_ms();
-        let apart = self.take_apart();
-        let value = apart.unwrap_or_else(|| self.look().value().to_value());
+        let expires_at_ms = self.view().expires_at_ms();
+        let heap_value = self.take_heap_value();
+        let value = heap_value.unwrap_or_else(|| self.view().value().to_value());
         (value, expires_at_ms)
     }
 
     /// Takes the value out where it lies apart. The entry is left with bytes of no meaning.
     #[inline]
-    fn take_apart(&mut self) -> Option<Value> {
-        let mut shape = self.look().shape();
+    fn take_heap_value(&mut self) -> Option<Value> {
+        let mut shape = self.view().shape();
         // SAFETY: the kind says what there is, and the entry does not lead to it any more.
         let value = unsafe {
             match shape.kind {
                 BYTES | NUMBER => return None,
-                APART => Value::String(*Box::from_raw(self.look().apart::<Text>())),
-                _ => self.structure(),
+                HEAP_STRING => Value::String(*Box::from_raw(self.view().heap_ptr::<Text>())),
+                _ => self.read_structure(),
             }
         };
         shape.kind = BYTES;
@@ -353,8 +353,8 @@ impl Entry {
     ///
     /// # Safety
     /// There is one, and one of the two is not dropped.
-    unsafe fn structure(&self) -> Value {
-        let entry = self.look();
+    unsafe fn read_structure(&self) -> Value {
+        let entry = self.view();
         // SAFETY: the kind says what there is; a stream was a box, and so was an application's.
         unsafe {
             match entry.shape().kind {
@@ -362,47 +362,47 @@ impl Entry {
                 SET => Value::Set(ptr::read(entry.structure())),
                 HASH => Value::Hash(ptr::read(entry.structure())),
                 SORTED_SET => Value::SortedSet(ptr::read(entry.structure())),
-                OWN => Value::Custom(Box::from_raw(entry.apart())),
-                _ => Value::Stream(Box::from_raw(entry.apart())),
+                CUSTOM => Value::Custom(Box::from_raw(entry.heap_ptr())),
+                _ => Value::Stream(Box::from_raw(entry.heap_ptr())),
             }
         }
     }
 
     /// Moves to another place in memory, and has what it leads to do the same, where that `is_sparse`.
-    pub fn settle(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
-        let before = self.look().bytes();
-        let shape = self.look().shape();
+    pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
+        let before = self.view().bytes();
+        let shape = self.view().shape();
         match shape.kind {
             BYTES | NUMBER => {}
-            APART => {
+            HEAP_STRING => {
                 let text = self.text_mut();
                 if text.bytes().is_some_and(|bytes| is_sparse(bytes.as_ptr())) {
                     *text = text.view().to_text();
                 }
             }
-            LIST => self.settle_structure::<List>(&is_sparse),
-            SET => self.settle_structure::<Set>(&is_sparse),
-            HASH => self.settle_structure::<Hash>(&is_sparse),
-            SORTED_SET => self.settle_structure::<SortedSet>(&is_sparse),
+            LIST => self.defrag_structure::<List>(&is_sparse),
+            SET => self.defrag_structure::<Set>(&is_sparse),
+            HASH => self.defrag_structure::<Hash>(&is_sparse),
+            SORTED_SET => self.defrag_structure::<SortedSet>(&is_sparse),
             // A stream's blocks are large, and an application's value is its own.
             _ => {}
         }
         if is_sparse(self.0.as_ptr()) {
             // What it leads to goes over.
             let next = Entry::build(
-                self.look().key(),
+                self.view().key(),
                 shape.kind,
-                self.look().value_bytes(),
-                self.look().marks(),
+                self.view().value_bytes(),
+                self.view().meta(),
             );
             std::mem::replace(self, next).free();
         }
-        growth(before, self.look().bytes())
+        growth(before, self.view().bytes())
     }
 
-    fn settle_structure<K: Structure>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+    fn defrag_structure<K: Structure>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         if let Some(structure) = self.structure_mut::<K>() {
-            structure.settle(is_sparse);
+            structure.defrag(is_sparse);
         }
     }
 
@@ -411,13 +411,13 @@ impl Entry {
     fn free(self) {
         let entry = ManuallyDrop::new(self);
         // SAFETY: the entry's own memory, which nobody uses from here on.
-        unsafe { dealloc(entry.0.as_ptr(), entry.look().shape().layout()) }
+        unsafe { dealloc(entry.0.as_ptr(), entry.view().shape().layout()) }
     }
 
     /// The entry as a number below 2^48, to be kept and given to [`Entry::from_address`].
     #[inline]
     pub fn into_address(self) -> u64 {
-        ManuallyDrop::new(self).look().address()
+        ManuallyDrop::new(self).view().address()
     }
 
     /// # Safety
@@ -433,9 +433,9 @@ impl Entry {
 impl Drop for Entry {
     #[inline]
     fn drop(&mut self) {
-        drop(self.take_apart());
+        drop(self.take_heap_value());
         // SAFETY: the entry's own memory, which nobody uses from here on.
-        unsafe { dealloc(self.0.as_ptr(), self.look().shape().layout()) }
+        unsafe { dealloc(self.0.as_ptr(), self.view().shape().layout()) }
     }
 }
 

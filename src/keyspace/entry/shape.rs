@@ -9,10 +9,10 @@ use crate::value::{StringRef, Structure, Text, Type, Value};
 use crate::version::Version;
 
 /// Longest string that lies in its entry. A longer one would be copied where the expiry comes or goes.
-pub const WITHIN_MAX: usize = 1024;
+pub const INLINE_BYTES_MAX: usize = 1024;
 
 /// 2020-01-01: from here on 5 bytes reach until 2054.
-pub const NEAR_BEGIN_MS: u64 = 1_577_836_800_000;
+pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 
 /// Bytes of the first word.
 pub const WORD_BYTES: usize = 8;
@@ -21,13 +21,13 @@ pub const WORD_BYTES: usize = 8;
 pub const BYTES: u8 = 0;
 pub const NUMBER: u8 = 1;
 /// A [`Text`] of its own: long, or changed in place.
-pub const APART: u8 = 2;
+pub const HEAP_STRING: u8 = 2;
 pub const LIST: u8 = 3;
 pub const SET: u8 = LIST + Type::Set as u8;
 pub const HASH: u8 = LIST + Type::Hash as u8;
 pub const SORTED_SET: u8 = LIST + Type::SortedSet as u8;
 pub const STREAM: u8 = LIST + Type::Stream as u8;
-pub const OWN: u8 = LIST + Type::Custom as u8;
+pub const CUSTOM: u8 = LIST + Type::Custom as u8;
 
 // Fields that an entry may have.
 pub const EXPIRY: u8 = 1;
@@ -51,10 +51,10 @@ const KEY_SHORT_MAX: usize = (1 << KEY_BITS) - 1;
 
 // What the first word says of the value: a string's length, or one of these.
 const NUMBER_CODE: usize = 112;
-const APART_CODE: usize = NUMBER_CODE + 8;
+const HEAP_CODE: usize = NUMBER_CODE + 8;
 const LONG_CODE: usize = (1 << VALUE_BITS) - 1;
 
-const _: () = assert!(APART_CODE + ((OWN - APART) as usize) < LONG_CODE);
+const _: () = assert!(HEAP_CODE + ((CUSTOM - HEAP_STRING) as usize) < LONG_CODE);
 
 /// In a long entry's second length: where the kind stands.
 const LONG_KIND_SHIFT: u32 = 28;
@@ -78,7 +78,7 @@ impl Shape {
         let code = (word >> KEY_BITS) as usize & LONG_CODE;
         let (kind, value_bytes) = match code {
             0..NUMBER_CODE => (BYTES, code),
-            NUMBER_CODE..APART_CODE => (NUMBER, code - NUMBER_CODE + 1),
+            NUMBER_CODE..HEAP_CODE => (NUMBER, code - NUMBER_CODE + 1),
             LONG_CODE => {
                 let [key, value] = lengths();
                 return Shape {
@@ -88,7 +88,7 @@ impl Shape {
                     value_bytes: value as usize & ((1 << LONG_KIND_SHIFT) - 1),
                 };
             }
-            _ => ((code - APART_CODE) as u8 + APART, WORD_BYTES),
+            _ => ((code - HEAP_CODE) as u8 + HEAP_STRING, WORD_BYTES),
         };
         Shape {
             kind,
@@ -125,7 +125,7 @@ impl Shape {
             _ if self.is_long() => (0, LONG_CODE),
             BYTES => (self.key_bytes, self.value_bytes),
             NUMBER => (self.key_bytes, NUMBER_CODE - 1 + self.value_bytes),
-            kind => (self.key_bytes, APART_CODE + usize::from(kind - APART)),
+            kind => (self.key_bytes, HEAP_CODE + usize::from(kind - HEAP_STRING)),
         };
         (key | code << KEY_BITS | usize::from(self.fields) << FIELDS_SHIFT) as u16
     }
@@ -180,14 +180,14 @@ impl Shape {
 /// indexes. [`unfold`] undoes it.
 #[inline]
 pub fn fold(version: u64) -> u64 {
-    let (place, write) = (Version(version).index(), Version(version).write());
-    write & 0xFFF | (place & 0xF_FFFF_FFFF) << 12 | write >> 12 << 48 | place >> 36 << 60
+    let (index, write) = (Version(version).index(), Version(version).write());
+    write & 0xFFF | (index & 0xF_FFFF_FFFF) << 12 | write >> 12 << 48 | index >> 36 << 60
 }
 
 #[inline]
 pub fn unfold(folded: u64) -> u64 {
-    let place = folded >> 12 & 0xF_FFFF_FFFF | folded >> 60 << 36;
-    Version::new(place, (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF).0
+    let index = folded >> 12 & 0xF_FFFF_FFFF | folded >> 60 << 36;
+    Version::new(index, (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF).0
 }
 
 /// Whether a version needs more than the first word has room for.
@@ -199,7 +199,7 @@ pub fn is_wide_version(version: u64) -> bool {
 /// The fields that an entry with this expiry and version needs, but for a clock.
 #[inline]
 pub fn fields_for(expires_at_ms: u64, version: u64) -> u8 {
-    let is_near = expires_at_ms >= NEAR_BEGIN_MS && expires_at_ms - NEAR_BEGIN_MS < 1 << 40;
+    let is_near = expires_at_ms >= EXPIRY_EPOCH_MS && expires_at_ms - EXPIRY_EPOCH_MS < 1 << 40;
     let expiry = if expires_at_ms == 0 { 0 } else { EXPIRY };
     let is_wide = expires_at_ms != 0 && !is_near || is_wide_version(version);
     expiry | if is_wide { WIDE } else { 0 }
@@ -224,12 +224,12 @@ impl<'b> Body<'b> {
         }
     }
 
-    pub fn apart<T>(kind: u8, apart: Box<T>) -> Self {
-        Body::of_word(kind, Box::into_raw(apart).expose_provenance() as u64, 8)
+    pub fn boxed<T>(kind: u8, boxed: Box<T>) -> Self {
+        Body::of_word(kind, Box::into_raw(boxed).expose_provenance() as u64, 8)
     }
 
     fn of_collection<K: Structure>(kind: u8, collection: K) -> Self {
-        const { assert!(lies_within::<K>()) };
+        const { assert!(is_inline::<K>()) };
         let mut body = Body::of_word(kind, 0, WORD_BYTES);
         // SAFETY: the word has its size, and it asks for no alignment. Kept as it is, since a number would
         // not do for a pointer.
@@ -244,27 +244,27 @@ impl<'b> Body<'b> {
                 let bits = 65 - (number ^ number >> 63).leading_zeros();
                 Body::of_word(NUMBER, number as u64, bits.div_ceil(8) as usize)
             }
-            StringRef::Bytes(bytes) if bytes.len() <= WITHIN_MAX => Body {
+            StringRef::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => Body {
                 string: bytes,
                 ..Body::of_word(BYTES, 0, 0)
             },
-            _ => Body::apart(APART, Box::new(string.to_text())),
+            _ => Body::boxed(HEAP_STRING, Box::new(string.to_text())),
         }
     }
 
     /// Hands over a value as a body.
-    pub fn with<R>(value: Value, keep: impl FnOnce(&Body<'_>) -> R) -> R {
+    pub fn with<R>(value: Value, store: impl FnOnce(&Body<'_>) -> R) -> R {
         let body = match value {
-            Value::String(text) if is_apart(&text) => Body::apart(APART, Box::new(text)),
-            Value::String(text) => return keep(&Body::of_string(text.view())),
+            Value::String(text) if needs_box(&text) => Body::boxed(HEAP_STRING, Box::new(text)),
+            Value::String(text) => return store(&Body::of_string(text.view())),
             Value::List(list) => Body::of_collection(LIST, list),
             Value::Set(set) => Body::of_collection(SET, set),
             Value::Hash(hash) => Body::of_collection(HASH, hash),
             Value::SortedSet(set) => Body::of_collection(SORTED_SET, set),
-            Value::Stream(stream) => Body::apart(STREAM, stream),
-            Value::Custom(own) => Body::apart(OWN, own),
+            Value::Stream(stream) => Body::boxed(STREAM, stream),
+            Value::Custom(custom) => Body::boxed(CUSTOM, custom),
         };
-        keep(&body)
+        store(&body)
     }
 
     #[inline]
@@ -278,15 +278,15 @@ impl<'b> Body<'b> {
 }
 
 /// Whether a structure is no more than a pointer, which lies in its entry. Others lie apart.
-pub const fn lies_within<K: Structure>() -> bool {
+pub const fn is_inline<K: Structure>() -> bool {
     size_of::<K>() == WORD_BYTES && align_of::<K>() == 1
 }
 
 /// Whether a text keeps its form behind an entry.
-fn is_apart(text: &Text) -> bool {
+fn needs_box(text: &Text) -> bool {
     match text.view() {
         StringRef::Int(_) => false,
-        StringRef::Bytes(bytes) => bytes.len() > WITHIN_MAX,
+        StringRef::Bytes(bytes) => bytes.len() > INLINE_BYTES_MAX,
         StringRef::Grown(_) => true,
     }
 }

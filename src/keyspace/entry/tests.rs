@@ -1,16 +1,27 @@
 //! Entries against a plain model, whatever becomes of them.
 
-use crate::rt::dice::Dice;
 use crate::rt::memory::good_size;
+use crate::rt::test_rng::TestRng;
 use crate::value::{EncodingLimits, Hash, Kind, List};
 
 use super::shape::unfold;
 use super::*;
 
-impl Dice {
+impl TestRng {
     /// Bytes of a length around every limit between forms.
     fn bytes(&mut self) -> Vec<u8> {
-        let around = [0, 1, 22, 48, 62, 110, 111, 300, WITHIN_MAX as u64, 5000];
+        let around = [
+            0,
+            1,
+            22,
+            48,
+            62,
+            110,
+            111,
+            300,
+            INLINE_BYTES_MAX as u64,
+            5000,
+        ];
         let length = around[self.below(10) as usize] + self.below(3);
         (0..length).map(|_| b'a' + self.below(26) as u8).collect()
     }
@@ -24,7 +35,7 @@ impl Dice {
     }
 
     fn expiry(&mut self) -> u64 {
-        let (near, span) = (NEAR_BEGIN_MS, 1 << 40);
+        let (near, span) = (EXPIRY_EPOCH_MS, 1 << 40);
         let times = [
             0,
             1,
@@ -39,9 +50,9 @@ impl Dice {
 
     /// Narrow ones, and wide ones in either part.
     fn version(&mut self) -> u64 {
-        let place = [7, (1 << 36) - 1, 1 << 36, (1 << 40) - 1][self.below(4) as usize];
+        let index = [7, (1 << 36) - 1, 1 << 36, (1 << 40) - 1][self.below(4) as usize];
         let write = [0, 4095, 4096, 0xFF_FFFF][self.below(4) as usize];
-        place << 24 | write
+        index << 24 | write
     }
 
     fn clock(&mut self) -> Clock {
@@ -82,49 +93,49 @@ fn image(value: &Value) -> Vec<u8> {
 struct Model {
     key: Vec<u8>,
     value: Value,
-    marks: Marks,
+    meta: EntryMeta,
 }
 
 impl Model {
     fn check(&self, entry: &mut Entry) {
-        let look = entry.look();
-        assert_eq!(look.key(), self.key);
-        assert_eq!(look.marks(), self.marks);
-        assert_eq!(image(&look.value().to_value()), image(&self.value));
+        let view = entry.view();
+        assert_eq!(view.key(), self.key);
+        assert_eq!(view.meta(), self.meta);
+        assert_eq!(image(&view.value().to_value()), image(&self.value));
         assert_eq!(
-            look.string().is_some(),
+            view.string().is_some(),
             matches!(self.value, Value::String(_))
         );
-        assert!(look.bytes() >= self.key.len() + WORD_BYTES);
+        assert!(view.bytes() >= self.key.len() + WORD_BYTES);
         let key = self.key.clone();
-        let lent = entry.lend(|name, value| (name == key).then(|| image(value)));
+        let lent = entry.with_value(|name, value| (name == key).then(|| image(value)));
         assert_eq!(lent, Some(image(&self.value)));
     }
 }
 
 /// Does one thing to both. Answers by how much the entry says that it grew, where it says so.
-fn change(dice: &mut Dice, model: &mut Model, entry: &mut Entry) -> Option<isize> {
+fn change(dice: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<isize> {
     match dice.below(8) {
         0 => {
-            model.marks.version = dice.version();
-            Some(entry.set_version(model.marks.version))
+            model.meta.version = dice.version();
+            Some(entry.set_version(model.meta.version))
         }
         1 => {
-            model.marks.expires_at_ms = dice.expiry();
-            Some(entry.set_expiry(model.marks.expires_at_ms))
+            model.meta.expires_at_ms = dice.expiry();
+            Some(entry.set_expiry(model.meta.expires_at_ms))
         }
         2 => {
             let clock = dice.clock();
-            model.marks.clock = Some(clock);
+            model.meta.clock = Some(clock);
             Some(entry.set_clock(clock))
         }
         3 | 4 => {
-            (model.value, model.marks.expires_at_ms) = (dice.value(), dice.expiry());
-            Some(entry.set(model.value.clone(), model.marks.expires_at_ms))
+            (model.value, model.meta.expires_at_ms) = (dice.value(), dice.expiry());
+            Some(entry.set(model.value.clone(), model.meta.expires_at_ms))
         }
         5 => {
             let bytes = dice.bytes();
-            (model.value, model.marks.expires_at_ms) = (Value::String(Text::value(&bytes)), 0);
+            (model.value, model.meta.expires_at_ms) = (Value::String(Text::value(&bytes)), 0);
             Some(entry.set_string(&bytes))
         }
         6 => {
@@ -146,26 +157,26 @@ fn change(dice: &mut Dice, model: &mut Model, entry: &mut Entry) -> Option<isize
 }
 
 #[test]
-fn an_entry_holds_what_it_was_given() {
+fn an_entry_matches_its_model_under_random_changes() {
     let rounds = if cfg!(miri) { 20 } else { 3000 };
     for seed in 0..rounds {
-        let mut dice = Dice(seed);
+        let mut dice = TestRng(seed);
         let mut model = Model {
             key: dice.bytes(),
             value: dice.value(),
-            marks: Marks {
+            meta: EntryMeta {
                 version: dice.version(),
                 expires_at_ms: dice.expiry(),
                 clock: [None, Some(dice.clock())][dice.below(2) as usize],
             },
         };
-        let mut entry = Entry::new(&model.key, model.value.clone(), model.marks);
+        let mut entry = Entry::new(&model.key, model.value.clone(), model.meta);
         model.check(&mut entry);
         for _ in 0..12 {
-            let before = entry.look().bytes();
+            let before = entry.view().bytes();
             let grown = change(&mut dice, &mut model, &mut entry);
             if let Some(grown) = grown {
-                assert_eq!(before.wrapping_add_signed(grown), entry.look().bytes());
+                assert_eq!(before.wrapping_add_signed(grown), entry.view().bytes());
             }
             model.check(&mut entry);
         }
@@ -180,7 +191,7 @@ fn an_entry_holds_what_it_was_given() {
             _ => {
                 let (value, expires_at_ms) = entry.into_value();
                 assert_eq!(image(&value), image(&model.value));
-                assert_eq!(expires_at_ms, model.marks.expires_at_ms);
+                assert_eq!(expires_at_ms, model.meta.expires_at_ms);
             }
         }
     }
@@ -188,7 +199,7 @@ fn an_entry_holds_what_it_was_given() {
 
 #[test]
 fn versions_fold_and_unfold() {
-    let mut dice = Dice(1);
+    let mut dice = TestRng(1);
     for _ in 0..1000 {
         let version = dice.below(1 << 31) << 33 | dice.below(1 << 31) << 10 | dice.below(1 << 10);
         assert_eq!(unfold(fold(version)), version);
@@ -199,11 +210,11 @@ fn versions_fold_and_unfold() {
 
 /// The string by which memory per key is judged, and what else fits its class.
 #[test]
-fn a_short_string_takes_one_class() {
-    let marks = Marks::of_version(1 << 50);
-    let mut entry = Entry::of_string(&[b'k'; 16], &[b'v'; 32], marks);
-    assert_eq!(entry.look().bytes(), good_size(56));
+fn a_short_string_with_expiry_and_clock_fits_in_64_bytes() {
+    let meta = EntryMeta::of_version(1 << 50);
+    let mut entry = Entry::of_string(&[b'k'; 16], &[b'v'; 32], meta);
+    assert_eq!(entry.view().bytes(), good_size(56));
     entry.set_expiry(1_800_000_000_000);
     entry.set_clock(Clock::idle_since(0, 0));
-    assert_eq!(entry.look().bytes(), 64);
+    assert_eq!(entry.view().bytes(), 64);
 }

@@ -14,15 +14,15 @@ use crate::value::{Structure, Text};
 use super::super::entry::{Entry, EntryRef};
 
 /// Entries that a bucket has room for.
-pub const PLACES: usize = 9;
+pub const BUCKET_SLOTS: usize = 9;
 
-const PASSED_AT: usize = PLACES;
-const ADDRESSES_AT: usize = PASSED_AT + 1;
+const OVERFLOW_AT: usize = BUCKET_SLOTS;
+const ADDRESSES_AT: usize = OVERFLOW_AT + 1;
 const ADDRESS_BYTES: usize = 6;
 
 /// The bytes that are `wanted`, a bit each.
 #[inline]
-fn alike(bytes: [u8; 16], wanted: u8) -> u32 {
+fn match_bytes(bytes: [u8; 16], wanted: u8) -> u32 {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: every such processor has these instructions, which the target requires; they read `bytes`.
     unsafe {
@@ -46,7 +46,7 @@ fn alike(bytes: [u8; 16], wanted: u8) -> u32 {
 #[repr(align(64))]
 pub struct Bucket([u8; 64], PhantomData<Entry>);
 
-const _: () = assert!(ADDRESSES_AT + PLACES * ADDRESS_BYTES == size_of::<Bucket>());
+const _: () = assert!(ADDRESSES_AT + BUCKET_SLOTS * ADDRESS_BYTES == size_of::<Bucket>());
 
 impl Bucket {
     /// The places with this tag, a bit each.
@@ -54,28 +54,28 @@ impl Bucket {
     fn tagged(&self, tag: u8) -> u32 {
         let mut first = [0; 16];
         first.copy_from_slice(&self.0[..16]);
-        alike(first, tag) & ((1 << PLACES) - 1)
+        match_bytes(first, tag) & ((1 << BUCKET_SLOTS) - 1)
     }
 
     #[inline]
-    fn address(&self, place: usize) -> u64 {
+    fn address(&self, index: usize) -> u64 {
         // The two bytes before an address belong to its neighbour.
         let mut word = [0; 8];
-        word.copy_from_slice(&self.0[ADDRESSES_AT + place * ADDRESS_BYTES - 2..][..8]);
+        word.copy_from_slice(&self.0[ADDRESSES_AT + index * ADDRESS_BYTES - 2..][..8]);
         u64::from_le_bytes(word) >> 16
     }
 
     #[inline]
-    fn set_address(&mut self, place: usize, address: u64) {
-        let at = ADDRESSES_AT + place * ADDRESS_BYTES;
+    fn set_address(&mut self, index: usize, address: u64) {
+        let at = ADDRESSES_AT + index * ADDRESS_BYTES;
         self.0[at..at + ADDRESS_BYTES].copy_from_slice(&address.to_le_bytes()[..ADDRESS_BYTES]);
     }
 
     /// The entry at a place, if one is there.
     #[inline]
-    pub fn get(&self, place: usize) -> Option<EntryRef<'_>> {
+    pub fn get(&self, index: usize) -> Option<EntryRef<'_>> {
         // SAFETY: a place with a tag has the address of an entry that is the bucket's, and borrowed with it.
-        (self.0[place] != 0).then(|| unsafe { EntryRef::from_address(self.address(place)) })
+        (self.0[index] != 0).then(|| unsafe { EntryRef::from_address(self.address(index)) })
     }
 
     /// The entry with this tag that `is_wanted`, and its place.
@@ -87,10 +87,10 @@ impl Bucket {
     ) -> Option<(usize, EntryRef<'_>)> {
         let mut tagged = self.tagged(tag);
         while tagged != 0 {
-            let place = tagged.trailing_zeros() as usize;
-            let entry = self.get(place)?;
+            let index = tagged.trailing_zeros() as usize;
+            let entry = self.get(index)?;
             if is_wanted(entry) {
-                return Some((place, entry));
+                return Some((index, entry));
             }
             tagged &= tagged - 1;
         }
@@ -99,11 +99,11 @@ impl Bucket {
 
     #[inline]
     pub fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        (0..PLACES).filter_map(|place| self.get(place))
+        (0..BUCKET_SLOTS).filter_map(|index| self.get(index))
     }
 
     #[inline]
-    pub fn free_place(&self) -> Option<usize> {
+    pub fn free_slot(&self) -> Option<usize> {
         match self.tagged(0) {
             0 => None,
             free => Some(free.trailing_zeros() as usize),
@@ -112,42 +112,42 @@ impl Bucket {
 
     /// Puts an entry at a free place. `tag` is not 0.
     #[inline]
-    pub fn put(&mut self, place: usize, tag: u8, entry: Entry) {
-        debug_assert!(self.0[place] == 0 && tag != 0);
-        self.set_address(place, entry.into_address());
-        self.0[place] = tag;
+    pub fn put(&mut self, index: usize, tag: u8, entry: Entry) {
+        debug_assert!(self.0[index] == 0 && tag != 0);
+        self.set_address(index, entry.into_address());
+        self.0[index] = tag;
     }
 
     /// Takes the entry at a place out.
     #[inline]
-    pub fn take(&mut self, place: usize) -> Option<Entry> {
+    pub fn take(&mut self, index: usize) -> Option<Entry> {
         // SAFETY: a place with a tag has the address of an entry that is the bucket's until now.
-        (std::mem::take(&mut self.0[place]) != 0)
-            .then(|| unsafe { Entry::from_address(self.address(place)) })
+        (std::mem::take(&mut self.0[index]) != 0)
+            .then(|| unsafe { Entry::from_address(self.address(index)) })
     }
 
     /// Drops every entry.
     pub fn clear(&mut self) {
-        (0..PLACES).for_each(|place| drop(self.take(place)));
+        (0..BUCKET_SLOTS).for_each(|index| drop(self.take(index)));
     }
 
     /// Whether entries lie further on that found no place here.
     #[inline]
-    pub fn is_passed(&self) -> bool {
-        self.0[PASSED_AT] != 0
+    pub fn has_overflow(&self) -> bool {
+        self.0[OVERFLOW_AT] != 0
     }
 
     /// Notes that an entry found no place here.
     #[inline]
-    pub fn pass(&mut self) {
-        self.0[PASSED_AT] = self.0[PASSED_AT].saturating_add(1);
+    pub fn add_overflow(&mut self) {
+        self.0[OVERFLOW_AT] = self.0[OVERFLOW_AT].saturating_add(1);
     }
 
     /// Notes that such an entry is gone.
     #[inline]
-    pub fn unpass(&mut self) {
-        if self.0[PASSED_AT] != u8::MAX {
-            self.0[PASSED_AT] -= 1;
+    pub fn remove_overflow(&mut self) {
+        if self.0[OVERFLOW_AT] != u8::MAX {
+            self.0[OVERFLOW_AT] -= 1;
         }
     }
 }
@@ -155,32 +155,32 @@ impl Bucket {
 /// An entry at its place, for changing: it may come to lie elsewhere in memory.
 pub struct Slot<'b> {
     bucket: &'b mut Bucket,
-    place: usize,
+    index: usize,
 }
 
 impl<'b> Slot<'b> {
-    /// The entry at `place`, if one is there.
+    /// The entry at `index`, if one is there.
     #[inline]
-    pub fn new(bucket: &'b mut Bucket, place: usize) -> Option<Self> {
-        (bucket.0[place] != 0).then_some(Slot { bucket, place })
+    pub fn new(bucket: &'b mut Bucket, index: usize) -> Option<Self> {
+        (bucket.0[index] != 0).then_some(Slot { bucket, index })
     }
 
     #[inline]
-    pub fn look(&self) -> EntryRef<'_> {
+    pub fn view(&self) -> EntryRef<'_> {
         // SAFETY: an entry is there, and borrowed with the bucket.
-        unsafe { EntryRef::from_address(self.bucket.address(self.place)) }
+        unsafe { EntryRef::from_address(self.bucket.address(self.index)) }
     }
 
     #[inline]
     pub fn change<R>(&mut self, change: impl FnOnce(&mut Entry) -> R) -> R {
-        let address = self.bucket.address(self.place);
-        let mut moving = Moving {
+        let address = self.bucket.address(self.index);
+        let mut guard = AddressGuard {
             // SAFETY: the bucket's own entry, which is not dropped here.
             entry: ManuallyDrop::new(unsafe { Entry::from_address(address) }),
             address,
             slot: self,
         };
-        change(&mut moving.entry)
+        change(&mut guard.entry)
     }
 
     /// The string for changing in place ([`Entry::text_mut`]).
@@ -201,18 +201,18 @@ impl<'b> Slot<'b> {
 }
 
 /// Tells the bucket where the entry lies after a change, also one that panics.
-struct Moving<'s, 'b> {
+struct AddressGuard<'s, 'b> {
     entry: ManuallyDrop<Entry>,
     address: u64,
     slot: &'s mut Slot<'b>,
 }
 
-impl Drop for Moving<'_, '_> {
+impl Drop for AddressGuard<'_, '_> {
     #[inline]
     fn drop(&mut self) {
-        let address = self.entry.look().address();
+        let address = self.entry.view().address();
         if address != self.address {
-            self.slot.bucket.set_address(self.slot.place, address);
+            self.slot.bucket.set_address(self.slot.index, address);
         }
     }
 }

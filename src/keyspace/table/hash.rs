@@ -17,14 +17,14 @@ impl Hash64 {
 
     /// All of it, as a number that sorts as the order of scans does.
     #[inline]
-    pub fn place(self) -> u64 {
+    pub fn sort_key(self) -> u64 {
         self.0.rotate_left(7)
     }
 
-    /// The hash with this [`Hash64::place`].
+    /// The hash with this [`Hash64::sort_key`].
     #[inline]
-    pub fn at_place(place: u64) -> Hash64 {
-        Hash64(place.rotate_right(7))
+    pub fn from_sort_key(sort_key: u64) -> Hash64 {
+        Hash64(sort_key.rotate_right(7))
     }
 
     /// What tells the entries of a bucket apart before they are looked at. Not 0.

@@ -20,14 +20,14 @@ pub use bucket::Slot;
 
 pub use hash::Hash64;
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
-use crate::rt::memory::{ask, good_size};
+use crate::rt::memory::{good_size, prefetch};
 
 use super::entry::{Entry, EntryRef};
 use bucket::Bucket;
 use hash::KeyHasher;
-use segment::{GROWN_BUCKETS, Place, SPLIT_BUCKETS, Segment, each_hashed};
+use segment::{GROWN_BUCKETS, SPLIT_BUCKETS, Segment, SlotIndex, for_each_hashed};
 
 /// Two sibling segments become one when together they hold no more than this: half of what one of that
 /// size has places for, and less than half of what makes it split again.
@@ -38,7 +38,7 @@ const DEPTH_MAX: u8 = 31;
 
 /// How many times as many places as even hashes need the directory may have: more come of keys that were
 /// made to collide.
-const UNEVEN_MAX: usize = 64;
+const SKEW_MAX: usize = 64;
 
 /// Bits of the order, from the top, that tell where a scan goes on: what a client's cursor has
 /// room for. Entries that agree in all of them are met together.
@@ -48,9 +48,9 @@ const _: () = assert!(SCAN_ORDER_BITS >= DEPTH_MAX as u32);
 
 /// Where an entry lies, until the table changes.
 #[derive(Clone, Copy)]
-pub struct Position {
+pub struct EntryPosition {
     segment: u32,
-    place: Place,
+    slot: SlotIndex,
 }
 
 /// Keys to entries. A large one is freed on another thread.
@@ -116,7 +116,7 @@ impl Table {
         (self.directory, self.free) = Default::default();
         (self.depth, self.deepest, self.bucket_bytes, self.len) = (0, 0, 0, 0);
         for mut segment in segments {
-            each_hashed(segment.take_all(), &hasher, |hash, entry| {
+            for_each_hashed(segment.take_all(), &hasher, |hash, entry| {
                 self.insert_new(hash, entry)
             });
         }
@@ -138,56 +138,56 @@ impl Table {
     }
 
     #[inline]
-    fn place(&self, order: u64) -> usize {
+    fn directory_index(&self, order: u64) -> usize {
         // Two shifts: a depth of 0 would shift by 64.
         (order >> 1 >> (63 - self.depth)) as usize
     }
 
     /// Number of the segment for `order`.
     #[inline]
-    fn number(&self, order: u64) -> Option<u32> {
-        self.directory.get(self.place(order)).copied()
+    fn segment_index(&self, order: u64) -> Option<u32> {
+        self.directory.get(self.directory_index(order)).copied()
     }
 
     #[inline]
     fn segment(&self, order: u64) -> Option<&Segment> {
-        self.segments.get(self.number(order)? as usize)
+        self.segments.get(self.segment_index(order)? as usize)
     }
 
     #[inline]
     fn segment_mut(&mut self, order: u64) -> Option<&mut Segment> {
-        let number = self.number(order)?;
+        let number = self.segment_index(order)?;
         self.segments.get_mut(number as usize)
     }
 
     /// Where the entry of `key` lies. O(1).
     #[inline]
-    pub fn locate(&self, hash: Hash64, key: &[u8]) -> Option<Position> {
-        let segment = self.number(hash.order())?;
+    pub fn locate(&self, hash: Hash64, key: &[u8]) -> Option<EntryPosition> {
+        let segment = self.segment_index(hash.order())?;
         let found = self.segments.get(segment as usize)?;
-        let (place, _) = found.locate(hash, |entry| entry.is_of(key))?;
-        Some(Position { segment, place })
+        let (slot, _) = found.locate(hash, |entry| entry.has_key(key))?;
+        Some(EntryPosition { segment, slot })
     }
 
     /// The entry at a position.
     #[inline]
-    pub fn at(&self, position: Position) -> Option<EntryRef<'_>> {
+    pub fn at(&self, position: EntryPosition) -> Option<EntryRef<'_>> {
         let segment = self.segments.get(position.segment as usize)?;
-        segment.get(position.place)
+        segment.get(position.slot)
     }
 
     /// The entry at a position, for changing anything but its key.
     #[inline]
-    pub fn slot_at(&mut self, position: Position) -> Option<Slot<'_>> {
+    pub fn slot_at(&mut self, position: EntryPosition) -> Option<Slot<'_>> {
         let segment = self.segments.get_mut(position.segment as usize)?;
-        segment.slot(position.place)
+        segment.slot(position.slot)
     }
 
     /// The entry of `key`. O(1).
     #[inline]
     pub fn get(&self, hash: Hash64, key: &[u8]) -> Option<EntryRef<'_>> {
         let segment = self.segment(hash.order())?;
-        let (_, entry) = segment.locate(hash, |entry| entry.is_of(key))?;
+        let (_, entry) = segment.locate(hash, |entry| entry.has_key(key))?;
         Some(entry)
     }
 
@@ -197,13 +197,13 @@ impl Table {
         hash: Hash64,
         is_wanted: impl Fn(EntryRef<'_>) -> bool,
     ) -> Option<EntryRef<'_>> {
-        let is_it = |entry: EntryRef<'_>| is_wanted(entry) && self.hash(entry.key()) == hash;
-        let (_, entry) = self.segment(hash.order())?.locate(hash, is_it)?;
+        let matches = |entry: EntryRef<'_>| is_wanted(entry) && self.hash(entry.key()) == hash;
+        let (_, entry) = self.segment(hash.order())?.locate(hash, matches)?;
         Some(entry)
     }
 
     /// Visits the entries with this hash. O(1).
-    pub fn each_of(&self, hash: Hash64, mut visit: impl FnMut(EntryRef<'_>)) {
+    pub fn for_each_with_hash(&self, hash: Hash64, mut visit: impl FnMut(EntryRef<'_>)) {
         let tagged = |entry: EntryRef<'_>| {
             if self.hash(entry.key()) == hash {
                 visit(entry);
@@ -217,19 +217,19 @@ impl Table {
 
     /// Asks for the memory where a key's entry is listed. O(1).
     #[inline]
-    pub fn ask_for_bucket(&self, hash: Hash64) {
+    pub fn prefetch_bucket(&self, hash: Hash64) {
         if let Some(segment) = self.segment(hash.order()) {
-            ask(segment.bucket(hash));
+            prefetch(segment.bucket(hash));
         }
     }
 
     /// Asks for the memory of what may be a key's entry. O(1).
     #[inline]
-    pub fn ask_for_entry(&self, hash: Hash64) {
+    pub fn prefetch_entry(&self, hash: Hash64) {
         if let Some(segment) = self.segment(hash.order()) {
             // Nobody is wanted: each that is looked at is asked for.
             segment.bucket(hash).find(hash.tag(), |entry| {
-                entry.ask();
+                entry.prefetch();
                 false
             });
         }
@@ -248,9 +248,9 @@ impl Table {
         while let Some(segment) = self.segment_mut(hash.order()) {
             match segment.insert(hash, entry) {
                 Ok(()) => return,
-                Err(back) => entry = back,
+                Err(returned) => entry = returned,
             }
-            self.make_room(hash);
+            self.grow_or_split(hash);
         }
         self.directory = vec![0];
         let mut first = Segment::new(0, 1);
@@ -261,18 +261,18 @@ impl Table {
 
     /// Grows or splits the segment of `hash`.
     #[cold]
-    fn make_room(&mut self, hash: Hash64) {
-        let even = self.len / 256 + 1;
+    fn grow_or_split(&mut self, hash: Hash64) {
+        let uniform_slots = self.len / 256 + 1;
         let hasher = self.hasher.clone();
         let Some(segment) = self.segment_mut(hash.order()) else {
             return;
         };
-        let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= even * UNEVEN_MAX;
-        if may_split && !segment.is_growing() {
+        let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= uniform_slots * SKEW_MAX;
+        if may_split && !segment.can_grow() {
             return self.split(hash);
         }
         let before = segment.bytes();
-        segment.widen(&hasher);
+        segment.grow(&hasher);
         let after = segment.bytes();
         self.bucket_bytes = self.bucket_bytes + after - before;
     }
@@ -283,8 +283,8 @@ impl Table {
         let segment = self.segment_mut(hash.order())?;
         let entry = segment.remove(hash, key)?;
         let (len, depth, before) = (segment.len(), segment.depth, segment.bytes());
-        if segment.is_wide() {
-            segment.narrow(&hasher);
+        if segment.should_shrink() {
+            segment.shrink(&hasher);
             let after = segment.bytes();
             self.bucket_bytes = self.bucket_bytes + after - before;
         }
@@ -300,9 +300,9 @@ impl Table {
 
     /// Splits the segment of `hash` by the next bit of its hashes.
     fn split(&mut self, hash: Hash64) {
-        let old = self.directory[self.place(hash.order())];
-        let mut whole = std::mem::take(&mut self.segments[old as usize]);
-        let depth = whole.depth + 1;
+        let old = self.directory[self.directory_index(hash.order())];
+        let mut full = std::mem::take(&mut self.segments[old as usize]);
+        let depth = full.depth + 1;
         if depth > self.depth {
             self.directory = self
                 .directory
@@ -312,10 +312,10 @@ impl Table {
             (self.depth, self.deepest) = (depth, 0);
         }
         self.deepest += if depth == self.depth { 2 } else { 0 };
-        self.bucket_bytes -= whole.bytes();
+        self.bucket_bytes -= full.bytes();
         let mut halves = [(); 2].map(|()| Segment::new(depth, SPLIT_BUCKETS));
         let bit = 64 - depth;
-        each_hashed(whole.take_all(), &self.hasher, |hash, entry| {
+        for_each_hashed(full.take_all(), &self.hasher, |hash, entry| {
             let half = &mut halves[(hash.order() >> bit & 1) as usize];
             half.add(hash, entry, &self.hasher);
         });
@@ -323,9 +323,9 @@ impl Table {
         self.bucket_bytes += lower.bytes() + upper.bytes();
         self.segments[old as usize] = lower;
         let new = self.add_segment(upper);
-        let places = self.places_of(hash, depth - 1);
-        let middle = places.start + places.len() / 2;
-        self.directory[middle..places.end].fill(new);
+        let slots = self.directory_range(hash, depth - 1);
+        let middle = slots.start + slots.len() / 2;
+        self.directory[middle..slots.end].fill(new);
     }
 
     fn add_segment(&mut self, segment: Segment) -> u32 {
@@ -342,43 +342,43 @@ impl Table {
     }
 
     /// Places of the directory that share the first `depth` bits with `hash`.
-    fn places_of(&self, hash: Hash64, depth: u8) -> std::ops::Range<usize> {
+    fn directory_range(&self, hash: Hash64, depth: u8) -> std::ops::Range<usize> {
         let width = 1usize << (self.depth - depth);
-        let start = self.place(hash.order()) & !(width - 1);
+        let start = self.directory_index(hash.order()) & !(width - 1);
         start..start + width
     }
 
     /// Joins the segment of `hash` with its sibling when both are nearly empty.
     fn merge(&mut self, hash: Hash64) {
-        let kept = self.directory[self.place(hash.order())];
-        let depth = self.segments[kept as usize].depth;
-        let places = self.places_of(hash, depth - 1);
-        let own = self.places_of(hash, depth);
-        let sibling_place = match own.start == places.start {
+        let target = self.directory[self.directory_index(hash.order())];
+        let depth = self.segments[target as usize].depth;
+        let slots = self.directory_range(hash, depth - 1);
+        let own = self.directory_range(hash, depth);
+        let sibling_slot = match own.start == slots.start {
             true => own.end,
-            false => places.start,
+            false => slots.start,
         };
-        let sibling = self.directory[sibling_place];
-        let pair = [kept, sibling].map(|number| &self.segments[number as usize]);
+        let sibling = self.directory[sibling_slot];
+        let pair = [target, sibling].map(|number| &self.segments[number as usize]);
         if pair[1].depth != depth || pair[0].len() + pair[1].len() > MERGE_ENTRIES_MAX {
             return;
         }
         self.bucket_bytes -= pair[0].bytes() + pair[1].bytes();
-        let mut entries = self.segments[kept as usize].take_all();
+        let mut entries = self.segments[target as usize].take_all();
         entries.append(&mut std::mem::take(&mut self.segments[sibling as usize]).take_all());
-        let joined = Segment::of(depth - 1, SPLIT_BUCKETS, entries, &self.hasher);
-        self.bucket_bytes += joined.bytes();
-        self.segments[kept as usize] = joined;
-        self.directory[places].fill(kept);
+        let merged = Segment::of(depth - 1, SPLIT_BUCKETS, entries, &self.hasher);
+        self.bucket_bytes += merged.bytes();
+        self.segments[target as usize] = merged;
+        self.directory[slots].fill(target);
         self.free.push(sibling);
         if depth == self.depth {
             self.deepest -= 2;
-            self.shorten();
+            self.shrink_directory();
         }
     }
 
     /// Gives up places of the directory that no segment is deep enough for.
-    fn shorten(&mut self) {
+    fn shrink_directory(&mut self) {
         while self.deepest == 0 && self.depth > 0 {
             self.depth -= 1;
             self.directory = self.directory.iter().copied().step_by(2).collect();
@@ -399,26 +399,26 @@ impl Table {
         mut visit: impl FnMut(EntryRef<'t>),
     ) -> u64 {
         let mut at = cursor;
-        let mut met = 0;
+        let mut visited = 0;
         while let Some(segment) = self.segment(at) {
             // The slice of this segment's orders that should hold what is still wanted.
             let width = u64::MAX >> segment.depth;
-            let parts = (segment.len() / count.saturating_sub(met).max(1)) as u64 + 1;
+            let parts = (segment.len() / count.saturating_sub(visited).max(1)) as u64 + 1;
             let upto = match parts {
                 1 => at | width,
                 _ => {
                     (at | width).min(at.saturating_add(width / parts) | u64::MAX >> SCAN_ORDER_BITS)
                 }
             };
-            segment.each_between((at, upto), &self.hasher, |entry| {
-                met += 1;
+            segment.for_each_between((at, upto), &self.hasher, |entry| {
+                visited += 1;
                 visit(entry);
             });
             match upto.checked_add(1) {
                 None => return 0,
                 Some(next) => at = next,
             }
-            if met >= count {
+            if visited >= count {
                 return at;
             }
         }
@@ -428,13 +428,13 @@ impl Table {
     /// Every entry whose place in the order of scans is from `first` to `last`, for changing.
     ///
     /// O(entries + a segment's size at either end).
-    pub fn each_between(&mut self, first: u64, last: u64, mut visit: impl FnMut(Slot<'_>)) {
+    pub fn for_each_between(&mut self, first: u64, last: u64, mut visit: impl FnMut(Slot<'_>)) {
         let hasher = self.hasher.clone();
         let mut at = first;
         while let Some(segment) = self.segment_mut(at) {
             let end = (at | u64::MAX >> segment.depth).min(last);
-            segment.each_slot(|slot| {
-                if (at..=end).contains(&hasher.hash(slot.look().key()).order()) {
+            segment.for_each_slot(|slot| {
+                if (at..=end).contains(&hasher.hash(slot.view().key()).order()) {
                     visit(slot);
                 }
             });
@@ -447,11 +447,11 @@ impl Table {
 
     /// The entries of one part of the table, of which numbers count from 0, for changing. False behind the last
     /// one. O(some thousand).
-    pub fn each_of_part(&mut self, number: usize, visit: impl FnMut(Slot<'_>)) -> bool {
+    pub fn for_each_in_segment(&mut self, number: usize, visit: impl FnMut(Slot<'_>)) -> bool {
         let Some(segment) = self.segments.get_mut(number) else {
             return false;
         };
-        segment.each_slot(visit);
+        segment.for_each_slot(visit);
         true
     }
 
@@ -462,10 +462,10 @@ impl Table {
 
     /// An entry picked by `seed`: evenly among segments, then within one. `None` when empty.
     pub fn pick(&self, seed: u64) -> Option<EntryRef<'_>> {
-        let places = self.directory.len();
-        let start = (seed >> 32) as usize % places.max(1);
-        (0..places)
-            .map(|step| &self.segments[self.directory[(start + step) % places] as usize])
+        let slots = self.directory.len();
+        let start = (seed >> 32) as usize % slots.max(1);
+        (0..slots)
+            .map(|step| &self.segments[self.directory[(start + step) % slots] as usize])
             .find_map(|segment| segment.pick(seed.rotate_left(32)))
     }
 
@@ -473,18 +473,18 @@ impl Table {
     /// hashes. O(count).
     pub fn sample(&self, count: usize, seed: u64) -> Vec<EntryRef<'_>> {
         let count = count.min(self.len);
-        let mut drawn = Vec::with_capacity(count);
+        let mut sampled = Vec::with_capacity(count);
         let mut at = seed;
-        while drawn.len() < count
+        while sampled.len() < count
             && let Some(segment) = self.segment(at)
         {
             let buckets = segment.buckets_from(at);
             let entries = buckets.iter().flat_map(Bucket::entries);
-            drawn.extend(entries.take(count - drawn.len()));
+            sampled.extend(entries.take(count - sampled.len()));
             at = (at | u64::MAX >> segment.depth).wrapping_add(1);
         }
-        drawn.iter().copied().for_each(EntryRef::ask);
-        drawn
+        sampled.iter().copied().for_each(EntryRef::prefetch);
+        sampled
     }
 
     /// Bytes of the table itself, without the entries. O(1).
@@ -497,7 +497,7 @@ impl Table {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        if self.len > FREED_HERE_MAX {
+        if self.len > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.segments));
         }
     }

@@ -5,7 +5,7 @@
 //! only where there may be more.
 
 use super::super::entry::{Entry, EntryRef};
-use super::bucket::{Bucket, PLACES, Slot};
+use super::bucket::{BUCKET_SLOTS, Bucket, Slot};
 use super::buckets::Buckets;
 use super::hash::{Hash64, KeyHasher};
 
@@ -17,10 +17,10 @@ pub const SPLIT_BUCKETS: usize = 192;
 pub const GROWN_BUCKETS: usize = 256;
 
 /// How far from its home an entry may lie. A segment in which one finds no place grows.
-const REACH: usize = 24;
+const PROBES_MAX: usize = 24;
 
 /// Entries that are asked for ahead of the one that is hashed.
-const AHEAD: usize = 24;
+const PREFETCH_DISTANCE: usize = 24;
 
 #[derive(Default)]
 pub struct Segment {
@@ -31,7 +31,7 @@ pub struct Segment {
 }
 
 /// A place: the bucket's number, and the one in the bucket.
-pub type Place = (usize, usize);
+pub type SlotIndex = (usize, usize);
 
 impl Segment {
     pub fn new(depth: u8, buckets: usize) -> Self {
@@ -45,7 +45,7 @@ impl Segment {
     /// A segment of these entries, with more buckets where they find no place.
     pub fn of(depth: u8, buckets: usize, entries: Vec<Entry>, hasher: &KeyHasher) -> Self {
         let mut segment = Segment::new(depth, buckets);
-        each_hashed(entries, hasher, |hash, entry| {
+        for_each_hashed(entries, hasher, |hash, entry| {
             segment.add(hash, entry, hasher)
         });
         segment
@@ -60,13 +60,13 @@ impl Segment {
     }
 
     /// Whether it is no larger than segments that split.
-    pub fn is_growing(&self) -> bool {
+    pub fn can_grow(&self) -> bool {
         self.buckets.len() < GROWN_BUCKETS
     }
 
     /// Number of the bucket at home for `order`: the buckets divide the segment's stretch evenly.
     #[inline]
-    fn home(&self, order: u64) -> usize {
+    fn home_index(&self, order: u64) -> usize {
         let within = u128::from(order << self.depth);
         ((within * self.buckets.len() as u128) >> 64) as usize
     }
@@ -81,9 +81,9 @@ impl Segment {
 
     /// What cannot split has no other way than to let entries lie anywhere.
     #[inline]
-    fn reach(&self) -> usize {
+    fn probe_limit(&self) -> usize {
         match self.buckets.len() {
-            count @ ..=GROWN_BUCKETS => REACH.min(count),
+            count @ ..=GROWN_BUCKETS => PROBES_MAX.min(count),
             count => count,
         }
     }
@@ -94,14 +94,14 @@ impl Segment {
         &self,
         hash: Hash64,
         mut is_wanted: impl FnMut(EntryRef<'_>) -> bool,
-    ) -> Option<(Place, EntryRef<'_>)> {
-        let (mut at, tag) = (self.home(hash.order()), hash.tag());
+    ) -> Option<(SlotIndex, EntryRef<'_>)> {
+        let (mut at, tag) = (self.home_index(hash.order()), hash.tag());
         for _ in 0..self.buckets.len() {
             let bucket = &self.buckets[at];
-            if let Some((place, entry)) = bucket.find(tag, &mut is_wanted) {
-                return Some(((at, place), entry));
+            if let Some((index, entry)) = bucket.find(tag, &mut is_wanted) {
+                return Some(((at, index), entry));
             }
-            if !bucket.is_passed() {
+            if !bucket.has_overflow() {
                 return None;
             }
             at = self.next(at);
@@ -110,40 +110,42 @@ impl Segment {
     }
 
     #[inline]
-    pub fn get(&self, (bucket, place): Place) -> Option<EntryRef<'_>> {
-        self.buckets.get(bucket)?.get(place)
+    pub fn get(&self, (bucket, index): SlotIndex) -> Option<EntryRef<'_>> {
+        self.buckets.get(bucket)?.get(index)
     }
 
     /// The entry at a place, for changing.
     #[inline]
-    pub fn slot(&mut self, (bucket, place): Place) -> Option<Slot<'_>> {
-        Slot::new(self.buckets.get_mut(bucket)?, place)
+    pub fn slot(&mut self, (bucket, index): SlotIndex) -> Option<Slot<'_>> {
+        Slot::new(self.buckets.get_mut(bucket)?, index)
     }
 
     /// The bucket at home for a key, to ask for its memory.
     #[inline]
     pub fn bucket(&self, hash: Hash64) -> &Bucket {
-        &self.buckets[self.home(hash.order())]
+        &self.buckets[self.home_index(hash.order())]
     }
 
     /// The buckets from that at home for `order` on.
     pub fn buckets_from(&self, order: u64) -> &[Bucket] {
-        self.buckets.get(self.home(order)..).unwrap_or_default()
+        self.buckets
+            .get(self.home_index(order)..)
+            .unwrap_or_default()
     }
 
     /// Puts an entry in. It comes back where it finds no place.
     #[inline]
     pub fn insert(&mut self, hash: Hash64, entry: Entry) -> Result<(), Entry> {
-        if self.len() >= self.buckets.len() * PLACES * 7 / 8 {
+        if self.len() >= self.buckets.len() * BUCKET_SLOTS * 7 / 8 {
             return Err(entry);
         }
-        let home = self.home(hash.order());
+        let home = self.home_index(hash.order());
         let mut at = home;
-        for _ in 0..self.reach() {
-            if let Some(place) = self.buckets[at].free_place() {
-                self.buckets[at].put(place, hash.tag(), entry);
+        for _ in 0..self.probe_limit() {
+            if let Some(index) = self.buckets[at].free_slot() {
+                self.buckets[at].put(index, hash.tag(), entry);
                 self.len += 1;
-                self.each_passed(home, at, Bucket::pass);
+                self.for_each_probed(home, at, Bucket::add_overflow);
                 return Ok(());
             }
             at = self.next(at);
@@ -153,24 +155,24 @@ impl Segment {
 
     /// The buckets that an entry at `at` passed by.
     #[inline]
-    fn each_passed(&mut self, home: usize, at: usize, note: fn(&mut Bucket)) {
-        let mut passed = home;
-        while passed != at {
-            note(&mut self.buckets[passed]);
-            passed = self.next(passed);
+    fn for_each_probed(&mut self, home: usize, at: usize, update: fn(&mut Bucket)) {
+        let mut probed = home;
+        while probed != at {
+            update(&mut self.buckets[probed]);
+            probed = self.next(probed);
         }
     }
 
     /// Puts an entry in, and grows where it finds no place.
     pub fn add(&mut self, hash: Hash64, mut entry: Entry, hasher: &KeyHasher) {
-        while let Err(back) = self.insert(hash, entry) {
-            self.widen(hasher);
-            entry = back;
+        while let Err(returned) = self.insert(hash, entry) {
+            self.grow(hasher);
+            entry = returned;
         }
     }
 
     /// Takes the next larger number of buckets. O(entries).
-    pub fn widen(&mut self, hasher: &KeyHasher) {
+    pub fn grow(&mut self, hasher: &KeyHasher) {
         let buckets = match self.buckets.len() {
             0 => 1,
             128 => SPLIT_BUCKETS,
@@ -181,13 +183,13 @@ impl Segment {
     }
 
     /// Half the buckets would do, and there may be fewer.
-    pub fn is_wide(&self) -> bool {
+    pub fn should_shrink(&self) -> bool {
         let least = if self.depth == 0 { 1 } else { SPLIT_BUCKETS };
-        self.buckets.len() > least && self.len() < self.buckets.len() * PLACES / 4
+        self.buckets.len() > least && self.len() < self.buckets.len() * BUCKET_SLOTS / 4
     }
 
     /// Gives up about half the buckets. O(entries).
-    pub fn narrow(&mut self, hasher: &KeyHasher) {
+    pub fn shrink(&mut self, hasher: &KeyHasher) {
         let buckets = match self.buckets.len() {
             GROWN_BUCKETS if self.depth > 0 => SPLIT_BUCKETS,
             SPLIT_BUCKETS => 128,
@@ -198,10 +200,10 @@ impl Segment {
 
     /// Takes the entry of `key` out.
     pub fn remove(&mut self, hash: Hash64, key: &[u8]) -> Option<Entry> {
-        let ((at, place), _) = self.locate(hash, |entry| entry.is_of(key))?;
-        let entry = self.buckets[at].take(place)?;
+        let ((at, index), _) = self.locate(hash, |entry| entry.has_key(key))?;
+        let entry = self.buckets[at].take(index)?;
         self.len -= 1;
-        self.each_passed(self.home(hash.order()), at, Bucket::unpass);
+        self.for_each_probed(self.home_index(hash.order()), at, Bucket::remove_overflow);
         Some(entry)
     }
 
@@ -209,7 +211,7 @@ impl Segment {
     pub fn take_all(&mut self) -> Vec<Entry> {
         let mut entries = Vec::with_capacity(self.len());
         for bucket in std::mem::take(&mut self.buckets).iter_mut() {
-            entries.extend((0..PLACES).filter_map(|place| bucket.take(place)));
+            entries.extend((0..BUCKET_SLOTS).filter_map(|index| bucket.take(index)));
         }
         self.len = 0;
         entries
@@ -220,10 +222,10 @@ impl Segment {
     }
 
     /// Every entry, for changing.
-    pub fn each_slot(&mut self, mut visit: impl FnMut(Slot<'_>)) {
+    pub fn for_each_slot(&mut self, mut visit: impl FnMut(Slot<'_>)) {
         for bucket in self.buckets.iter_mut() {
-            for place in 0..PLACES {
-                Slot::new(bucket, place).into_iter().for_each(&mut visit);
+            for index in 0..BUCKET_SLOTS {
+                Slot::new(bucket, index).into_iter().for_each(&mut visit);
             }
         }
     }
@@ -232,40 +234,40 @@ impl Segment {
     pub fn pick(&self, mut seed: u64) -> Option<EntryRef<'_>> {
         // At least one place in eight is taken, but for small segments and those about to merge.
         for _ in 0..32 {
-            let place = (seed >> 32) as usize % (self.buckets.len() * PLACES).max(1);
-            let bucket = self.buckets.get(place / PLACES)?;
-            if let Some(entry) = bucket.get(place % PLACES) {
+            let index = (seed >> 32) as usize % (self.buckets.len() * BUCKET_SLOTS).max(1);
+            let bucket = self.buckets.get(index / BUCKET_SLOTS)?;
+            if let Some(entry) = bucket.get(index % BUCKET_SLOTS) {
                 return Some(entry);
             }
             seed = seed.wrapping_mul(0xD134_2543_DE82_EF95).wrapping_add(1);
         }
-        let drawn = (seed >> 32) as usize % self.len().max(1);
-        self.entries().nth(drawn)
+        let nth = (seed >> 32) as usize % self.len().max(1);
+        self.entries().nth(nth)
     }
 
     /// Visits the entries whose order is from `first` to `last`, both of this segment's.
     ///
     /// O(entries + those of a few buckets more).
-    pub fn each_between<'s>(
+    pub fn for_each_between<'s>(
         &'s self,
         (first, last): (u64, u64),
         hasher: &KeyHasher,
         mut visit: impl FnMut(EntryRef<'s>),
     ) {
-        let (mut at, last_home) = (self.home(first), self.home(last));
-        let at_home = last_home + 1 - at;
+        let (mut at, last_home) = (self.home_index(first), self.home_index(last));
+        let home_buckets = last_home + 1 - at;
         for seen in 1..=self.buckets.len() {
             let bucket = &self.buckets[at];
             at = self.next(at);
-            if seen < at_home || bucket.is_passed() {
-                self.buckets[at].entries().for_each(EntryRef::ask);
+            if seen < home_buckets || bucket.has_overflow() {
+                self.buckets[at].entries().for_each(EntryRef::prefetch);
             }
             for entry in bucket.entries() {
                 if (first..=last).contains(&hasher.hash(entry.key()).order()) {
                     visit(entry);
                 }
             }
-            if seen >= at_home && !bucket.is_passed() {
+            if seen >= home_buckets && !bucket.has_overflow() {
                 return;
             }
         }
@@ -273,17 +275,21 @@ impl Segment {
 }
 
 /// Hands over entries with their hashes. Their memory is asked for ahead.
-pub fn each_hashed(entries: Vec<Entry>, hasher: &KeyHasher, mut take: impl FnMut(Hash64, Entry)) {
-    let ask_for = |entry: &Entry| entry.look().ask();
-    entries.iter().take(AHEAD).for_each(ask_for);
+pub fn for_each_hashed(
+    entries: Vec<Entry>,
+    hasher: &KeyHasher,
+    mut visit: impl FnMut(Hash64, Entry),
+) {
+    let prefetch = |entry: &Entry| entry.view().prefetch();
+    entries.iter().take(PREFETCH_DISTANCE).for_each(prefetch);
     let mut entries = entries.into_iter();
     while let Some(entry) = entries.next() {
         entries
             .as_slice()
-            .get(AHEAD - 1)
+            .get(PREFETCH_DISTANCE - 1)
             .into_iter()
-            .for_each(ask_for);
-        let hash = hasher.hash(entry.look().key());
-        take(hash, entry);
+            .for_each(prefetch);
+        let hash = hasher.hash(entry.view().key());
+        visit(hash, entry);
     }
 }

@@ -1,11 +1,11 @@
 use std::collections::{HashMap, HashSet};
 
-use crate::keyspace::Marks;
+use crate::keyspace::EntryMeta;
 
 use super::*;
 
 fn entry(key: &str) -> Entry {
-    Entry::of_string(key.as_bytes(), key.as_bytes(), Marks::default())
+    Entry::of_string(key.as_bytes(), key.as_bytes(), EntryMeta::default())
 }
 
 fn insert(table: &mut Table, key: &str) {
@@ -14,7 +14,7 @@ fn insert(table: &mut Table, key: &str) {
 }
 
 #[test]
-fn grows_and_shrinks_like_a_model() {
+fn table_matches_a_model_while_growing_and_shrinking() {
     let mut table = Table::new(7);
     let mut model = HashSet::new();
     let mut state = 1u64;
@@ -48,7 +48,7 @@ fn grows_and_shrinks_like_a_model() {
 
 /// No key is far likelier than another, also where the table was much larger before.
 #[test]
-fn picks_are_about_even() {
+fn random_picks_are_roughly_uniform() {
     for (most, left) in [(300, 300), (1200, 1200), (5000, 300)] {
         let mut table = Table::new(7);
         (0..most).for_each(|n| insert(&mut table, &format!("key:{n}")));
@@ -75,15 +75,16 @@ fn picks_are_about_even() {
 }
 
 #[test]
-fn a_scan_meets_what_stays_exactly_once() {
+fn a_scan_visits_stable_keys_exactly_once() {
     for count in [1, 10, 1000, 100_000] {
         let mut table = Table::new(3);
         (0..5000).for_each(|n| insert(&mut table, &format!("stay:{n}")));
-        let mut met: HashMap<String, usize> = HashMap::new();
+        let mut seen: HashMap<String, usize> = HashMap::new();
         let (mut cursor, mut calls) = (0, 0);
         loop {
             cursor = table.scan(cursor, count, |entry| {
-                *met.entry(String::from_utf8(entry.key().to_vec()).unwrap())
+                *seen
+                    .entry(String::from_utf8(entry.key().to_vec()).unwrap())
                     .or_default() += 1;
             });
             // The table grows, then shrinks, under the scan.
@@ -102,7 +103,7 @@ fn a_scan_meets_what_stays_exactly_once() {
             }
         }
         for n in 0..5000 {
-            assert_eq!(met.get(&format!("stay:{n}")), Some(&1));
+            assert_eq!(seen.get(&format!("stay:{n}")), Some(&1));
         }
         assert!(calls > 5000 / count / 4, "{calls} calls at COUNT {count}");
     }
@@ -115,7 +116,7 @@ fn check_bytes(table: &Table) {
 
 /// A table takes memory in proportion to its entries, also where there are few, and gives it back.
 #[test]
-fn a_table_is_as_large_as_its_entries() {
+fn memory_is_proportional_to_the_entry_count() {
     let mut table = Table::new(7);
     assert_eq!(table.bytes(), 0);
     let keys: Vec<String> = (0..100_000).map(|n| format!("key:{n}")).collect();
@@ -144,29 +145,29 @@ fn a_table_is_as_large_as_its_entries() {
 /// Keys that were made to collide: a segment of them cannot split.
 #[test]
 #[cfg_attr(miri, ignore)]
-fn keys_that_agree_neither_loop_nor_fill_the_directory() {
+fn colliding_keys_do_not_loop_or_blow_up_the_directory() {
     let mut table = Table::new(7);
     let names = (0u32..).map(|n| n.to_string());
-    let is_alike = |key: &String| table.hash(key.as_bytes()).order() >> 50 == 5;
-    let alike: Vec<String> = names.filter(is_alike).take(500).collect();
-    alike.iter().for_each(|key| insert(&mut table, key));
+    let collides = |key: &String| table.hash(key.as_bytes()).order() >> 50 == 5;
+    let colliding: Vec<String> = names.filter(collides).take(500).collect();
+    colliding.iter().for_each(|key| insert(&mut table, key));
     assert!(
-        table.directory.len() <= 4 * UNEVEN_MAX,
+        table.directory.len() <= 4 * SKEW_MAX,
         "{}",
         table.directory.len()
     );
     check_bytes(&table);
-    let (mut met, mut cursor) = (HashSet::new(), 0);
+    let (mut seen, mut cursor) = (HashSet::new(), 0);
     loop {
         cursor = table.scan(cursor, 10, |entry| {
-            assert!(met.insert(entry.key().to_vec()))
+            assert!(seen.insert(entry.key().to_vec()))
         });
         if cursor == 0 {
             break;
         }
     }
-    assert_eq!(met.len(), alike.len());
-    for key in &alike {
+    assert_eq!(seen.len(), colliding.len());
+    for key in &colliding {
         let hash = table.hash(key.as_bytes());
         assert!(table.get(hash, key.as_bytes()).is_some());
         assert!(table.remove(hash, key.as_bytes()).is_some());
@@ -180,7 +181,7 @@ fn keys_that_agree_neither_loop_nor_fill_the_directory() {
 }
 
 #[test]
-fn a_reserved_table_works_as_any_other() {
+fn a_reserved_table_holds_all_keys_and_shrinks_to_fit() {
     for (reserved, count) in [
         (10_000, 10_000),
         (15_500, 15_500),

@@ -39,7 +39,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use self::thread::{Committer, Extent, Refusal, Turn};
+use self::thread::{CommitError, CommitGroup, Committer, Extent};
 use crate::disk;
 use crate::error::Fatal;
 use crate::limits;
@@ -48,14 +48,14 @@ use crate::rt;
 use super::directory::DirectoryLock;
 use super::failure_marker;
 use super::fault::Poison;
-use super::memory::Memory;
+use super::memory::LogCache;
 use super::queue::{self, Batch, Operation};
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::Signal;
 use super::space::{Priority, Shortage, Throttle};
 use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
 
-pub(super) use self::recovery::is_in;
+pub(super) use self::recovery::exists_in;
 
 /// The log on fjall. See the module's text.
 pub struct RowLog {
@@ -70,7 +70,7 @@ struct Shared {
 }
 
 struct State {
-    memory: Memory,
+    memory: LogCache,
     queue: VecDeque<Batch>,
     /// Truncations in the queue: until they are committed rows may be there that are gone.
     truncations_queued: usize,
@@ -78,7 +78,7 @@ struct State {
     /// The rows as committed.
     extent: Extent,
     index_synced: u64,
-    mark: ShutdownMarker,
+    marker: ShutdownMarker,
     throttle: Throttle,
 }
 
@@ -91,14 +91,16 @@ impl RowLog {
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
         let has_failed = failure_marker::drop_cache(directory)?;
-        let (mut mark, mut found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
-        found.boot_changed |= has_failed;
-        let recovered = recovery::recover(directory, found, progress)?;
-        let recovery = recovered.report(found);
-        mark.open(recovery.acknowledged_may_be_lost)
+        let (mut marker, mut last_run) =
+            ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        last_run.boot_changed |= has_failed;
+        let recovered = recovery::recover(directory, last_run, progress)?;
+        let recovery = recovered.report(last_run);
+        marker
+            .open(recovery.acknowledged_may_be_lost)
             .and_then(|()| failure_marker::clear(directory))
             .map_err(|error| Fatal::io("writing to", directory, error))?;
-        let memory = Memory::new(
+        let memory = LogCache::new(
             recovered.purged,
             recovered.last,
             recovered.start,
@@ -113,7 +115,7 @@ impl RowLog {
                 truncations_queued: 0,
                 poison: None,
                 extent: recovered.extent,
-                mark,
+                marker,
                 throttle: Throttle::new(directory),
             }),
             signal: signal.clone(),
@@ -213,7 +215,7 @@ async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
     loop {
         {
             let Some(shared) = log.upgrade() else { return };
-            while shared.turn().await {}
+            while shared.commit_next().await {}
         }
         signal.wait().await;
     }
@@ -221,7 +223,7 @@ async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 
 impl Shared {
     /// Commits one turn; `false` when nothing was queued.
-    async fn turn(&self) -> bool {
+    async fn commit_next(&self) -> bool {
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64;
         let (batches, bytes) =
             queue::take_group(&mut self.state.borrow_mut().queue, payload_bytes, bytes_max);
@@ -248,12 +250,12 @@ impl Shared {
     async fn commit(&self, batches: &[Batch], bytes: u64) -> io::Result<Option<Shortage>> {
         let sync = batches.iter().any(|batch| batch.sync);
         let priority = queue::priority(batches);
-        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().mark.relax())
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().marker.relax())
             && let Err(error) = marking.await
         {
             return Err(poison(&mut self.state.borrow_mut(), &error));
         }
-        let answer = {
+        let receiver = {
             let state = self.state.borrow_mut();
             if let Some(poison) = &state.poison {
                 return Err(poison.error());
@@ -261,7 +263,7 @@ impl Shared {
             if !state.throttle.admits(priority) {
                 return Ok(Some(Shortage::Allowance));
             }
-            self.committer.send(Turn {
+            self.committer.send(CommitGroup {
                 operations: batches
                     .iter()
                     .map(|batch| batch.operation.clone())
@@ -271,10 +273,11 @@ impl Shared {
                 sync,
             })
         };
-        let gone = || Refusal::Failure(io::Error::other("the log writer thread has exited"));
-        let result = rt::file::answer(answer).await;
+        let thread_exited =
+            || CommitError::Failure(io::Error::other("the log writer thread has exited"));
+        let result = rt::file::receive_from_thread(receiver).await;
         let mut state = self.state.borrow_mut();
-        match result.unwrap_or_else(|| Err(gone())) {
+        match result.unwrap_or_else(|| Err(thread_exited())) {
             Ok(extent) => {
                 // A row takes space in the journal and in a table.
                 state.throttle.consume(2 * bytes);
@@ -284,8 +287,8 @@ impl Shared {
                 state.committed(extent, sync, queue::truncations(batches));
                 Ok(None)
             }
-            Err(Refusal::Shortage(error)) => Ok(Some(Shortage::System(error))),
-            Err(Refusal::Failure(error)) => Err(poison(&mut state, &error)),
+            Err(CommitError::Shortage(error)) => Ok(Some(Shortage::System(error))),
+            Err(CommitError::Failure(error)) => Err(poison(&mut state, &error)),
         }
     }
 
@@ -386,8 +389,8 @@ impl Log for RowLog {
         self.queue_change(Operation::Records(Vec::new()))
     }
 
-    fn lacks_room(&self) -> Option<String> {
-        self.shared.state.borrow().throttle.lacks_room()
+    fn disk_full_reason(&self) -> Option<String> {
+        self.shared.state.borrow().throttle.disk_full_reason()
     }
 
     fn space(&self) -> Option<Space> {
@@ -402,7 +405,7 @@ impl Log for RowLog {
         let mut state = self.shared.state.borrow_mut();
         let last = state.memory.last().map_or(0, |last| last.index);
         if state.poison.is_none() && state.truncations_queued == 0 && state.index_synced >= last {
-            state.mark.report_synced();
+            state.marker.report_synced();
         }
     }
 
@@ -414,12 +417,12 @@ impl Log for RowLog {
             self.sync().await?;
             let mut state = self.shared.state.borrow_mut();
             let end = state.extent.end;
-            state.mark.close(end)
+            state.marker.close(end)
         })
     }
 
-    fn loss_kept(&self) -> io::Result<()> {
-        self.shared.state.borrow_mut().mark.loss_kept()
+    fn acknowledge_loss(&self) -> io::Result<()> {
+        self.shared.state.borrow_mut().marker.loss_persisted()
     }
 
     fn bytes(&self) -> u64 {
@@ -430,8 +433,8 @@ impl Log for RowLog {
         self.shared.state.borrow().memory.recent_bytes()
     }
 
-    fn keep_recent(&self, bytes_max: usize) {
+    fn set_cache_limit(&self, bytes_max: usize) {
         let mut state = self.shared.state.borrow_mut();
-        state.memory.keep_recent(bytes_max);
+        state.memory.set_limit(bytes_max);
     }
 }

@@ -10,10 +10,10 @@ use fjall::{Keyspace, PersistMode};
 
 use crate::database::{self, fatal, io_error};
 use crate::error::Fatal;
-use crate::log::shutdown_marker::Found;
+use crate::log::shutdown_marker::PreviousShutdown;
 
 use super::super::memory::MaxByIndex;
-use super::super::{Cut, Position, Progress, Record, Recovery};
+use super::super::{Position, Progress, Record, Recovery, TruncatedTail};
 use super::end::{End, EndFile};
 use super::engine::Engine;
 use super::thread::Extent;
@@ -22,7 +22,7 @@ use super::thread::Extent;
 pub(super) const DATABASE: &str = "rows";
 
 /// Whether a log of this kind lies in `directory`.
-pub(in crate::log) fn is_in(directory: &Path) -> bool {
+pub(in crate::log) fn exists_in(directory: &Path) -> bool {
     directory.join(DATABASE).exists()
 }
 pub(super) const PURGED_KEY: &str = "purged";
@@ -41,25 +41,25 @@ pub(super) struct Recovered {
     pub(super) last: Option<Position>,
     /// Index of the first row.
     pub(super) start: Option<u64>,
-    cut: Option<Cut>,
+    truncated: Option<TruncatedTail>,
     is_new: bool,
 }
 
 impl Recovered {
-    pub(super) fn report(&self, found: Found) -> Recovery {
+    pub(super) fn report(&self, last_run: PreviousShutdown) -> Recovery {
         Recovery {
             records: self.sizes.len() as u64,
-            clean: found.clean.is_some(),
-            boot_changed: found.boot_changed,
-            cut: self.cut.clone(),
-            acknowledged_may_be_lost: found.acknowledged_may_be_lost(self.is_new),
+            clean: last_run.clean.is_some(),
+            boot_changed: last_run.boot_changed,
+            truncated: self.truncated.clone(),
+            acknowledged_may_be_lost: last_run.acknowledged_may_be_lost(self.is_new),
         }
     }
 }
 
 pub(super) fn recover(
     directory: &Path,
-    found: Found,
+    last_run: PreviousShutdown,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Recovered, Fatal> {
     let path = directory.join(DATABASE);
@@ -86,17 +86,17 @@ pub(super) fn recover(
         purged,
         last: None,
         start: None,
-        cut: None,
+        truncated: None,
         is_new,
     };
     database::guarded(&path, || recovered.scan(&path, progress))?;
-    recovered.judge(&path, end, found)?;
-    let settled = recovered
+    recovered.check_end(&path, end, last_run)?;
+    let synced = recovered
         .engine
         .database
         .persist(PersistMode::SyncAll)
         .map_err(failed);
-    settled?;
+    synced?;
     recovered
         .end_file
         .commit(recovered.extent.end, true)
@@ -114,7 +114,7 @@ impl Recovered {
         };
         for row in self.engine.rows.iter() {
             let (key, value) = row.into_inner().map_err(|error| fatal(path, error))?;
-            let good = match self.last {
+            let last_valid = match self.last {
                 Some(last) => format!("the last valid record is index {}", last.index),
                 None => "no valid record precedes it".to_owned(),
             };
@@ -123,14 +123,14 @@ impl Recovered {
                     Some(next) => format!("the row of index {next}"),
                     None => "the first row".to_owned(),
                 };
-                corrupt(format!("checksum mismatch in {name} ({good})"))
+                corrupt(format!("checksum mismatch in {name} ({last_valid})"))
             })?;
             let index = record.position.index;
             if let Some(next) = next
                 && index != next
             {
                 return Err(corrupt(format!(
-                    "the row of index {next} is missing, but index {index} is present ({good})"
+                    "the row of index {next} is missing, but index {index} is present ({last_valid})"
                 )));
             }
             next = Some(index + 1);
@@ -155,12 +155,17 @@ impl Recovered {
     }
 
     /// Decides whether the rows may end where they do.
-    fn judge(&mut self, path: &Path, promised: End, found: Found) -> Result<(), Fatal> {
+    fn check_end(
+        &mut self,
+        path: &Path,
+        promised: End,
+        last_run: PreviousShutdown,
+    ) -> Result<(), Fatal> {
         let end = self.extent.end;
-        let closed = found.clean.filter(|&closed| closed > 1);
+        let closed = last_run.clean.filter(|&closed| closed > 1);
         let lost = match () {
             () if end < promised.synced => Some((promised.synced, "synced")),
-            () if end < promised.committed && !found.boot_changed => {
+            () if end < promised.committed && !last_run.boot_changed => {
                 Some((promised.committed, "written"))
             }
             () => closed
@@ -178,7 +183,7 @@ impl Recovered {
             });
         }
         if end < promised.committed {
-            self.cut = Some(Cut {
+            self.truncated = Some(TruncatedTail {
                 file: PathBuf::from(path),
                 offset: 0,
                 bytes: 0,

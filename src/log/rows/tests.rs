@@ -8,7 +8,7 @@ use super::super::{Backend, Options};
 use crate::error::Fatal;
 use crate::rt::file::run_test;
 
-async fn written(directory: &Path, count: u64, sync: bool) {
+async fn write_and_kill(directory: &Path, count: u64, sync: bool) {
     let (log, _) = open_quietly(directory, Backend::Fjall, small()).expect("open");
     for index in 1..=count {
         append_all(&*log, vec![record(1, index, &[index as u8; 700], sync)]).await;
@@ -25,12 +25,12 @@ fn journal(directory: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn damage_that_fjall_takes_for_a_torn_end_refuses() {
+fn corruption_that_looks_like_a_torn_tail_fails_the_open() {
     run_test(async {
         for sync in [true, false] {
             for part in [3, 5, 8] {
                 let directory = Scratch::new("rows-flip");
-                written(&directory, 40, sync).await;
+                write_and_kill(&directory, 40, sync).await;
                 let path = journal(&directory);
                 let mut bytes = fs::read(&path).expect("the journal");
                 let used = 40 * 700;
@@ -49,10 +49,10 @@ fn damage_that_fjall_takes_for_a_torn_end_refuses() {
 }
 
 #[test]
-fn an_unsynced_end_may_be_gone_after_a_reboot_and_only_then() {
+fn a_missing_unsynced_tail_is_accepted_only_after_a_reboot() {
     run_test(async {
         let directory = Scratch::new("rows-reboot");
-        written(&directory, 40, false).await;
+        write_and_kill(&directory, 40, false).await;
         let path = journal(&directory);
         let file = fs::OpenOptions::new()
             .write(true)
@@ -69,7 +69,7 @@ fn an_unsynced_end_may_be_gone_after_a_reboot_and_only_then() {
         let (log, recovery) = open_quietly(&directory, Backend::Fjall, options).expect("open");
         assert!(recovery.records > 10 && recovery.records < 21);
         assert!(recovery.acknowledged_may_be_lost);
-        assert!(recovery.cut.is_some_and(|cut| cut.machine_crash));
+        assert!(recovery.truncated.is_some_and(|tail| tail.machine_crash));
         assert_eq!(contents(&*log).await.len() as u64, recovery.records);
     });
 }

@@ -33,7 +33,7 @@ use crate::log::space::Priority;
 use crate::sync::Mutex;
 
 /// What is committed at once; without records it is a sync.
-pub(super) struct Turn {
+pub(super) struct CommitGroup {
     pub(super) operations: Vec<Operation>,
     /// Of the payloads.
     pub(super) bytes: u64,
@@ -51,13 +51,13 @@ pub(super) struct Extent {
 }
 
 /// Why a turn was not committed.
-pub(super) enum Refusal {
+pub(super) enum CommitError {
     /// For lack of space or descriptors. Nothing has changed, and it may be tried again.
     Shortage(io::Error),
     Failure(io::Error),
 }
 
-type Reply = oneshot::Sender<Result<Extent, Refusal>>;
+type Reply = oneshot::Sender<Result<Extent, CommitError>>;
 
 /// The rows, for readers, who hold the lock while they read. `None` while the database is closed.
 pub(super) type SharedRows = Arc<Mutex<Option<Keyspace>>>;
@@ -65,7 +65,7 @@ pub(super) type SharedRows = Arc<Mutex<Option<Keyspace>>>;
 /// Handle to the thread. Dropping it waits for the commit in flight.
 pub(super) struct Committer {
     pub(super) rows: SharedRows,
-    turns: Option<Sender<(Turn, Reply)>>,
+    groups: Option<Sender<(CommitGroup, Reply)>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -76,7 +76,7 @@ impl Committer {
         faults: Option<Faults>,
     ) -> io::Result<Self> {
         // One turn is in flight at a time: the log's task awaits each.
-        let (turns, inbox) = bounded(1);
+        let (groups, inbox) = bounded(1);
         let rows = Arc::new(Mutex::new(Some(recovered.engine.rows.clone())));
         let worker = Worker {
             path: directory.join(DATABASE),
@@ -95,24 +95,27 @@ impl Committer {
             .spawn(move || worker.work(&inbox))?;
         Ok(Committer {
             rows,
-            turns: Some(turns),
+            groups: Some(groups),
             thread: Some(thread),
         })
     }
 
-    pub(super) fn send(&self, turn: Turn) -> oneshot::Receiver<Result<Extent, Refusal>> {
-        let (reply, answer) = oneshot::channel();
-        if let Some(turns) = &self.turns {
+    pub(super) fn send(
+        &self,
+        group: CommitGroup,
+    ) -> oneshot::Receiver<Result<Extent, CommitError>> {
+        let (reply, receiver) = oneshot::channel();
+        if let Some(groups) = &self.groups {
             // A thread that is gone drops the reply, which the waiting side sees.
-            let _ = turns.try_send((turn, reply));
+            let _ = groups.try_send((group, reply));
         }
-        answer
+        receiver
     }
 }
 
 impl Drop for Committer {
     fn drop(&mut self) {
-        self.turns = None;
+        self.groups = None;
         if let Some(thread) = self.thread.take() {
             // A panic there has shown itself as failed answers already.
             let _ = thread.join();
@@ -139,27 +142,27 @@ struct Worker {
 }
 
 impl Worker {
-    fn work(mut self, inbox: &Receiver<(Turn, Reply)>) {
-        while let Ok((turn, reply)) = inbox.recv() {
-            let is_sync = turn.operations.iter().all(is_empty);
-            let access = match (is_sync, turn.sync) {
+    fn work(mut self, inbox: &Receiver<(CommitGroup, Reply)>) {
+        while let Ok((group, reply)) = inbox.recv() {
+            let is_sync = group.operations.iter().all(is_empty);
+            let access = match (is_sync, group.sync) {
                 (true, _) => Access::Sync,
                 (false, true) => Access::WriteDurable,
                 (false, false) => Access::Write,
             };
-            let result = fault::check(&self.faults, access).map_err(Refusal::Failure);
-            let result = result.and_then(|()| match self.commit(&turn) {
+            let result = fault::check(&self.faults, access).map_err(CommitError::Failure);
+            let result = result.and_then(|()| match self.commit(&group) {
                 Ok(()) => Ok(self.extent),
-                Err(error) if disk::is_shortage(&error) => Err(Refusal::Shortage(error)),
-                Err(error) => Err(Refusal::Failure(error)),
+                Err(error) if disk::is_shortage(&error) => Err(CommitError::Shortage(error)),
+                Err(error) => Err(CommitError::Failure(error)),
             });
             // A log that is being dropped no longer waits.
             let is_committed = result.is_ok();
             let _ = reply.send(result);
             let is_purge = |operation| matches!(operation, &Operation::Purge(_));
             if is_committed
-                && turn.operations.iter().any(is_purge)
-                && let Err(error) = self.give_space_back()
+                && group.operations.iter().any(is_purge)
+                && let Err(error) = self.reclaim_space()
             {
                 // The next commit finds out whether the database is usable.
                 tracing::warn!("cannot compact the log's database: {error}");
@@ -167,19 +170,19 @@ impl Worker {
         }
     }
 
-    fn commit(&mut self, turn: &Turn) -> io::Result<()> {
+    fn commit(&mut self, group: &CommitGroup) -> io::Result<()> {
         loop {
-            let engine = self.make_room(turn)?;
+            let engine = self.ensure_space(group)?;
             // The sizes are copied only for the rare turn that removes rows.
             let removes = |operation| !matches!(operation, &Operation::Records(_));
-            let sizes = turn
+            let sizes = group
                 .operations
                 .iter()
                 .any(removes)
                 .then(|| self.sizes.clone());
             let before = (self.extent, self.purged, self.sizes.len());
-            let written = self.write(&engine, turn);
-            let error = match written.map(|()| self.end_file.commit(self.extent.end, turn.sync)) {
+            let written = self.write(&engine, group);
+            let error = match written.map(|()| self.end_file.commit(self.extent.end, group.sync)) {
                 Ok(Ok(())) => {
                     self.engine = Some(engine);
                     return Ok(());
@@ -244,8 +247,8 @@ impl Worker {
             .max(purged.map(|purged| purged.index))
             .map_or(0, |last| last + 1);
         if end < self.end_file.committed() {
-            let why = format!("the entries from index {end} on did not reach the disk");
-            return Err(io::Error::other(why));
+            let reason = format!("the entries from index {end} on did not reach the disk");
+            return Err(io::Error::other(reason));
         }
         // The commit that failed may have reached the journal.
         let mut batch = engine.database.batch();
@@ -257,8 +260,8 @@ impl Worker {
         Ok(engine)
     }
 
-    /// Takes the database, once it is open and the disk has room for `turn`.
-    fn make_room(&mut self, turn: &Turn) -> io::Result<Engine> {
+    /// Takes the database, once it is open and the disk has room for `group`.
+    fn ensure_space(&mut self, group: &CommitGroup) -> io::Result<Engine> {
         loop {
             let engine = match self.engine.take() {
                 Some(engine) => engine,
@@ -266,9 +269,9 @@ impl Worker {
             };
             let free_bytes = disk::free_bytes(&self.path);
             // A row is written to the journal, and later to a table.
-            let needed_bytes = match turn.priority {
-                Priority::Data => 2 * turn.bytes + engine.unflushed_bytes() + LOG_RESERVE_BYTES,
-                _ if turn.operations.iter().all(is_empty) => 0,
+            let needed_bytes = match group.priority {
+                Priority::Data => 2 * group.bytes + engine.unflushed_bytes() + LOG_RESERVE_BYTES,
+                _ if group.operations.iter().all(is_empty) => 0,
                 priority => priority.reserve_bytes(),
             };
             if engine.may_resume(free_bytes) {
@@ -292,7 +295,7 @@ impl Worker {
     }
 
     /// Compacts after a purge if the disk is tight. Otherwise fjall's own compactions suffice.
-    fn give_space_back(&mut self) -> io::Result<()> {
+    fn reclaim_space(&mut self) -> io::Result<()> {
         let Some(engine) = self.engine.take() else {
             return Ok(());
         };
@@ -323,14 +326,14 @@ impl Worker {
         Ok(())
     }
 
-    fn write(&mut self, engine: &Engine, turn: &Turn) -> fjall::Result<()> {
+    fn write(&mut self, engine: &Engine, group: &CommitGroup) -> fjall::Result<()> {
         engine.await_capacity()?;
-        let mode = match turn.sync {
+        let mode = match group.sync {
             true => PersistMode::SyncData,
             false => PersistMode::Buffer,
         };
         let mut batch = engine.database.batch().durability(Some(mode));
-        for operation in &turn.operations {
+        for operation in &group.operations {
             match operation {
                 Operation::Records(records) => {
                     for record in records {

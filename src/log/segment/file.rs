@@ -27,18 +27,18 @@ pub(super) fn spare_path(directory: &Path, sequence: u64) -> PathBuf {
 }
 
 /// What a name in the directory says the file is.
-pub(super) enum Named {
+pub(super) enum FileKind {
     Segment(u64),
     Spare(u64),
     Other,
 }
 
-pub(super) fn named(name: &str) -> Named {
+pub(super) fn file_kind(name: &str) -> FileKind {
     let number = |suffix| name.strip_suffix(suffix).and_then(|n| n.parse().ok());
     match (number(SEGMENT_SUFFIX), number(SPARE_SUFFIX)) {
-        (Some(sequence), _) => Named::Segment(sequence),
-        (_, Some(sequence)) => Named::Spare(sequence),
-        _ => Named::Other,
+        (Some(sequence), _) => FileKind::Segment(sequence),
+        (_, Some(sequence)) => FileKind::Spare(sequence),
+        _ => FileKind::Other,
     }
 }
 
@@ -48,14 +48,14 @@ fn disk_syncs_with_write(device: u64) -> bool {
     let number = format!("{}:{}", libc::major(device), libc::minor(device));
     // A partition has no queue of its own: its disk lies one above it.
     let queue = ["queue", "../queue"].map(|queue| format!("/sys/dev/block/{number}/{queue}"));
-    let says = |name: &str, text: &str| {
+    let attribute_is = |name: &str, text: &str| {
         let read = |queue: &String| std::fs::read_to_string(format!("{queue}/{name}")).ok();
         queue
             .iter()
             .find_map(read)
             .is_some_and(|found| found.trim() == text)
     };
-    says("fua", "1") || says("write_cache", "write through")
+    attribute_is("fua", "1") || attribute_is("write_cache", "write through")
 }
 
 /// An open segment. Shared with the helper threads that read and sync it.
@@ -127,7 +127,7 @@ impl SegmentFile {
     /// Writes into the page cache. Grows the file where the end lies behind its own.
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.buffered.write_all_at(bytes, offset)?;
-        self.note_end(offset + bytes.len() as u64);
+        self.record_end(offset + bytes.len() as u64);
         Ok(())
     }
 
@@ -169,7 +169,7 @@ impl SegmentFile {
                 Err(error) => return Err(error),
             }
         }
-        self.note_end(end);
+        self.record_end(end);
         Ok(end - offset)
     }
 
@@ -193,7 +193,7 @@ impl SegmentFile {
     }
 
     /// Takes note that the file now reaches to `end` at least.
-    pub(super) fn note_end(&self, end: u64) {
+    pub(super) fn record_end(&self, end: u64) {
         self.bytes.fetch_max(end, Ordering::Relaxed);
     }
 
@@ -252,14 +252,14 @@ pub(super) enum Fill {
 }
 
 /// Makes the file at `path` into the segment `sequence` of at least `bytes`: header first, zeros
-/// where it never had bytes, synced. `go_on` is asked now and then; `false` gives
+/// where it never had bytes, synced. `should_continue` is asked now and then; `false` gives
 /// `ErrorKind::Interrupted`.
 pub(super) fn initialise(
     path: &Path,
     sequence: u64,
     bytes: u64,
     fill: Fill,
-    go_on: &mut dyn FnMut() -> bool,
+    should_continue: &mut dyn FnMut() -> bool,
 ) -> io::Result<SegmentHeader> {
     let file = OpenOptions::new()
         .read(true)
@@ -267,11 +267,11 @@ pub(super) fn initialise(
         .create(true)
         .truncate(false)
         .open(path)?;
-    let held = file.metadata()?.len();
+    let existing_bytes = file.metadata()?.len();
     let header = SegmentHeader {
         sequence,
         salt: random(),
-        recycled: held > 0,
+        recycled: existing_bytes > 0,
     };
     let mut block = AlignedBuffer::new();
     header.encode(&mut block);
@@ -281,10 +281,10 @@ pub(super) fn initialise(
     // If that fails for want of space, so will the zeros.
     if fill == Fill::Zeros || !reserve() {
         let (start, end) = (
-            held.max(SEGMENT_HEADER_BYTES),
+            existing_bytes.max(SEGMENT_HEADER_BYTES),
             bytes.max(SEGMENT_HEADER_BYTES),
         );
-        fill_zeros(&file, start, end, go_on)?;
+        fill_zeros(&file, start, end, should_continue)?;
     }
     file.sync_all()?;
     Ok(header)
@@ -294,12 +294,12 @@ fn fill_zeros(
     file: &File,
     start: u64,
     end: u64,
-    go_on: &mut dyn FnMut() -> bool,
+    should_continue: &mut dyn FnMut() -> bool,
 ) -> io::Result<()> {
     let zeros = vec![0; ZERO_BYTES.min(end.saturating_sub(start) as usize)];
     let mut at = start;
     while at < end {
-        if !go_on() {
+        if !should_continue() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let bytes = zeros.len().min((end - at) as usize);

@@ -47,7 +47,7 @@ pub(super) struct SegmentHeader {
 
 /// Why a segment header cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SegmentHeaderFlaw {
+pub(super) enum SegmentHeaderError {
     Damaged,
     /// Written by a version that this one does not know.
     Version(u8),
@@ -75,13 +75,13 @@ impl SegmentHeader {
         block.pad_to(BLOCK_BYTES);
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderFlaw> {
-        let header = bytes.get(..32).ok_or(SegmentHeaderFlaw::Damaged)?;
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderError> {
+        let header = bytes.get(..32).ok_or(SegmentHeaderError::Damaged)?;
         if header[..8] != SEGMENT_MAGIC || crc32fast::hash(&header[..28]) != u32_at(header, 28) {
-            return Err(SegmentHeaderFlaw::Damaged);
+            return Err(SegmentHeaderError::Damaged);
         }
         if header[8] != VERSION {
-            return Err(SegmentHeaderFlaw::Version(header[8]));
+            return Err(SegmentHeaderError::Version(header[8]));
         }
         Ok(SegmentHeader {
             sequence: u64_at(header, 12),

@@ -72,9 +72,9 @@ impl Index {
             }
             Change::Truncate { last } => self.truncate_after(last),
             Change::Purge { through, last, .. } => {
-                let begins_here = self.last.is_none();
+                let is_first_change = self.last.is_none();
                 self.purge(through);
-                if begins_here {
+                if is_first_change {
                     // The records up to `last` were in segments that have been dropped since.
                     self.last = Some(last);
                 }

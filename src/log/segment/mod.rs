@@ -73,7 +73,7 @@ mod recovery;
 mod state;
 mod writer;
 
-pub(super) use self::recovery::is_in;
+pub(super) use self::recovery::exists_in;
 
 #[cfg(test)]
 mod tests;
@@ -91,7 +91,7 @@ use futures::future::LocalBoxFuture;
 
 use self::state::State;
 use crate::error::Fatal;
-use crate::limits::LOG_ROOM_AGAIN_MS;
+use crate::limits::LOG_FREE_SPACE_POLL_MS;
 use crate::rt;
 use preallocator::{Preallocator, SegmentPool};
 
@@ -127,14 +127,15 @@ impl SegmentLog {
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
         let has_failed = failure_marker::drop_cache(directory)?;
-        let (mut mark, mut found) = ShutdownMarker::read(directory, options.boot_id.as_deref())?;
-        found.boot_changed |= has_failed;
-        let mut recovered = recovery::recover(directory, found, progress)?;
-        let writing = |error| Fatal::io("writing to", directory, error);
+        let (mut marker, mut last_run) =
+            ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        last_run.boot_changed |= has_failed;
+        let mut recovered = recovery::recover(directory, last_run, progress)?;
+        let write_error = |error| Fatal::io("writing to", directory, error);
 
-        let mut workshop = SegmentPool {
+        let mut pool = SegmentPool {
             directory: directory.to_owned(),
-            handle: File::open(directory).map_err(writing)?,
+            handle: File::open(directory).map_err(write_error)?,
             segment_bytes: options.segment_bytes,
             spares: preallocator::spares_in(
                 std::mem::take(&mut recovered.spares),
@@ -142,34 +143,34 @@ impl SegmentLog {
             ),
             faults: options.faults.clone(),
         };
-        settle(&mut recovered, &mut workshop).map_err(writing)?;
+        finish_recovery(&mut recovered, &mut pool).map_err(write_error)?;
         let is_new = recovered.segments.is_empty();
         if is_new {
-            let first = workshop
+            let first = pool
                 .prepare(1, file::Fill::Zeros, &mut || true)
-                .map_err(writing)?;
+                .map_err(write_error)?;
             recovered.segments.push_back(first);
             recovered.offset = format::SEGMENT_HEADER_BYTES;
         }
         for segment in &recovered.segments {
-            segment.sync().map_err(writing)?;
+            segment.sync().map_err(write_error)?;
         }
-        let acknowledged_may_be_lost = found.acknowledged_may_be_lost(is_new);
-        mark.open(acknowledged_may_be_lost).map_err(writing)?;
-        failure_marker::clear(directory).map_err(writing)?;
+        let acknowledged_may_be_lost = last_run.acknowledged_may_be_lost(is_new);
+        marker.open(acknowledged_may_be_lost).map_err(write_error)?;
+        failure_marker::clear(directory).map_err(write_error)?;
 
         let recovery = Recovery {
             records: recovered.index.len(),
-            clean: found.clean.is_some(),
-            boot_changed: found.boot_changed,
-            cut: recovered.cut.take(),
+            clean: last_run.clean.is_some(),
+            boot_changed: last_run.boot_changed,
+            truncated: recovered.truncated.take(),
             acknowledged_may_be_lost,
         };
         let signal = Rc::new(Signal::default());
         let shared = Rc::new(Shared {
-            state: RefCell::new(State::new(directory, recovered, mark, &options)),
+            state: RefCell::new(State::new(directory, recovered, marker, &options)),
             signal: signal.clone(),
-            preallocator: Preallocator::start(workshop).map_err(writing)?,
+            preallocator: Preallocator::start(pool).map_err(write_error)?,
             _lock: lock,
         });
         rt::spawn_uncancellable(writer::run(signal, Rc::downgrade(&shared)));
@@ -205,7 +206,7 @@ impl Drop for SegmentLog {
 }
 
 /// Makes a cut final and takes segments without use out of the way, before anything is written.
-fn settle(recovered: &mut recovery::Recovered, workshop: &mut SegmentPool) -> io::Result<()> {
+fn finish_recovery(recovered: &mut recovery::Recovered, pool: &mut SegmentPool) -> io::Result<()> {
     let files = |segments: &[std::sync::Arc<file::SegmentFile>]| -> Vec<_> {
         segments
             .iter()
@@ -214,16 +215,16 @@ fn settle(recovered: &mut recovery::Recovered, workshop: &mut SegmentPool) -> io
     };
     // Newest first, so that a crash half-way leaves no hole.
     for segment in recovered.surplus.drain(..).rev() {
-        workshop.retire(&files(&[segment]))?;
+        pool.retire(&files(&[segment]))?;
     }
-    if let (Some(_), Some(last)) = (&recovered.cut, recovered.segments.back()) {
-        last.zero_from(recovered.cut_offset)?;
+    if let (Some(_), Some(last)) = (&recovered.truncated, recovered.segments.back()) {
+        last.zero_from(recovered.truncate_offset)?;
     }
-    workshop.retire(&files(&std::mem::take(&mut recovered.purged)))
+    pool.retire(&files(&std::mem::take(&mut recovered.purged)))
 }
 
-async fn answered(answer: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    answer
+async fn await_result(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
+    receiver
         .await
         .unwrap_or_else(|_| Err(io::Error::other("the log was closed")))
 }
@@ -237,10 +238,10 @@ impl Log for SegmentLog {
         let mut state = self.shared.state.borrow_mut();
         if !sync
             && state.poison().is_none()
-            && state.takes_plain(&records, &self.shared.preallocator)
+            && state.can_write_inline(&records, &self.shared.preallocator)
         {
             state.memory.append(&records);
-            let result = state.write_plain(&records);
+            let result = state.write_inline(&records);
             drop(state);
             if result.is_err() {
                 self.shared.signal.raise();
@@ -256,13 +257,13 @@ impl Log for SegmentLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        Box::pin(answered(self.change(Operation::Truncate(last))))
+        Box::pin(await_result(self.change(Operation::Truncate(last))))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        let answer = self.change(Operation::Purge(through));
+        let receiver = self.change(Operation::Purge(through));
         Box::pin(async move {
-            answered(answer).await?;
+            await_result(receiver).await?;
             let dropped = self.shared.state.borrow_mut().detach_purged();
             match dropped.is_empty() {
                 true => Ok(()),
@@ -292,17 +293,17 @@ impl Log for SegmentLog {
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        let answer = self.shared.state.borrow_mut().request_sync();
+        let receiver = self.shared.state.borrow_mut().request_sync();
         self.shared.signal.raise();
-        Box::pin(answered(answer))
+        Box::pin(await_result(receiver))
     }
 
     fn report_synced(&self) {
         self.shared.state.borrow_mut().mark_synced();
     }
 
-    fn lacks_room(&self) -> Option<String> {
-        self.shared.state.borrow().throttle.lacks_room()
+    fn disk_full_reason(&self) -> Option<String> {
+        self.shared.state.borrow().throttle.disk_full_reason()
     }
 
     fn space(&self) -> Option<Space> {
@@ -323,8 +324,8 @@ impl Log for SegmentLog {
         Box::pin(async move {
             if self.shared.state.borrow_mut().throttle.close() {
                 // The writer holds the directory's lock until its next attempt, which ends its wait.
-                let timeout = Duration::from_millis(4 * LOG_ROOM_AGAIN_MS);
-                rt::net::within(timeout, self.sync()).await;
+                let timeout = Duration::from_millis(4 * LOG_FREE_SPACE_POLL_MS);
+                rt::net::with_timeout(timeout, self.sync()).await;
                 return Ok(());
             }
             self.sync().await?;
@@ -332,8 +333,8 @@ impl Log for SegmentLog {
         })
     }
 
-    fn loss_kept(&self) -> io::Result<()> {
-        self.shared.state.borrow_mut().mark_loss_kept()
+    fn acknowledge_loss(&self) -> io::Result<()> {
+        self.shared.state.borrow_mut().mark_loss_persisted()
     }
 
     fn bytes(&self) -> u64 {
@@ -344,8 +345,8 @@ impl Log for SegmentLog {
         self.shared.state.borrow().memory.recent_bytes()
     }
 
-    fn keep_recent(&self, bytes_max: usize) {
+    fn set_cache_limit(&self, bytes_max: usize) {
         let mut state = self.shared.state.borrow_mut();
-        state.memory.keep_recent(bytes_max);
+        state.memory.set_limit(bytes_max);
     }
 }

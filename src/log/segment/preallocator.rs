@@ -53,7 +53,7 @@ impl SegmentPool {
         &mut self,
         sequence: u64,
         fill: Fill,
-        go_on: &mut dyn FnMut() -> bool,
+        should_continue: &mut dyn FnMut() -> bool,
     ) -> io::Result<Arc<SegmentFile>> {
         fault::check(&self.faults, Access::Prepare)?;
         let bytes = match self.spares.is_empty() {
@@ -63,13 +63,13 @@ impl SegmentPool {
         if self.spares.is_empty() {
             disk::require_free(&self.directory, bytes + limits::LOG_RESERVE_BYTES)?;
         }
-        let fresh = file::spare_path(&self.directory, sequence);
-        let spare = self.spares.pop_front().unwrap_or_else(|| fresh.clone());
-        let header = match file::initialise(&spare, sequence, bytes, fill, go_on) {
+        let new_path = file::spare_path(&self.directory, sequence);
+        let spare = self.spares.pop_front().unwrap_or_else(|| new_path.clone());
+        let header = match file::initialise(&spare, sequence, bytes, fill, should_continue) {
             Ok(header) => header,
             Err(error) => {
                 // A half-filled file would keep the disk full; an old spare is worth keeping.
-                if spare == fresh {
+                if spare == new_path {
                     let _ = fs::remove_file(&spare);
                 } else {
                     self.spares.push_front(spare);
@@ -126,14 +126,14 @@ pub(super) struct Preallocator {
 }
 
 impl Preallocator {
-    pub(super) fn start(workshop: SegmentPool) -> io::Result<Self> {
+    pub(super) fn start(pool: SegmentPool) -> io::Result<Self> {
         let (jobs, inbox) = bounded(JOBS_MAX);
         let stopping = Arc::new(AtomicBool::new(false));
         let thread = std::thread::Builder::new()
             .name("log-segments".to_owned())
             .spawn({
                 let stopping = stopping.clone();
-                move || work(workshop, &inbox, &stopping)
+                move || work(pool, &inbox, &stopping)
             })?;
         Ok(Preallocator {
             jobs: Some(jobs),
@@ -156,13 +156,13 @@ impl Preallocator {
         sequence: u64,
         fill: Fill,
     ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.send(Job::Prepare {
             sequence,
             fill,
             reply,
         });
-        answer
+        receiver
     }
 
     /// Frees the disk space of the spare files.
@@ -172,16 +172,16 @@ impl Preallocator {
 
     /// Gives back segments that the log no longer needs, oldest first.
     pub(super) async fn retire(&self, segments: Vec<Arc<SegmentFile>>) -> io::Result<()> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.send(Job::Retire { segments, reply });
-        rt::file::answer(answer)
+        rt::file::receive_from_thread(receiver)
             .await
-            .unwrap_or_else(|| Err(gone()))
+            .unwrap_or_else(|| Err(thread_exited()))
     }
 }
 
 /// The error for an answer that never came.
-pub(super) fn gone() -> io::Error {
+pub(super) fn thread_exited() -> io::Error {
     io::Error::other("the segment preallocator thread has exited")
 }
 
@@ -196,7 +196,7 @@ impl Drop for Preallocator {
     }
 }
 
-fn work(mut workshop: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
+fn work(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
     while let Ok(job) = inbox.recv() {
         // An answer that nobody waits for any more is fine: the log is being dropped.
         match job {
@@ -206,7 +206,7 @@ fn work(mut workshop: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool)
                 reply,
             } => {
                 let result =
-                    workshop.prepare(sequence, fill, &mut || !stopping.load(Ordering::Relaxed));
+                    pool.prepare(sequence, fill, &mut || !stopping.load(Ordering::Relaxed));
                 let _ = reply.send(result);
             }
             Job::Retire { segments, reply } => {
@@ -215,9 +215,9 @@ fn work(mut workshop: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool)
                     .map(|segment| (segment.path.clone(), segment.sequence, segment.bytes()))
                     .collect();
                 drop(segments);
-                let _ = reply.send(workshop.retire(&files));
+                let _ = reply.send(pool.retire(&files));
             }
-            Job::DeleteSpares => workshop.delete_spares(),
+            Job::DeleteSpares => pool.delete_spares(),
         }
     }
 }

@@ -99,7 +99,7 @@ async fn read_one(
     offset: u64,
 ) -> io::Result<Option<Record>> {
     let mut wanted = limits::LOG_READ_BYTES;
-    let mut fresh = false;
+    let mut just_loaded = false;
     loop {
         if let Some(bytes) = window
             .as_ref()
@@ -107,19 +107,20 @@ async fn read_one(
         {
             let needed = record_bytes_at(bytes);
             if needed.is_some_and(|needed| needed <= bytes.len()) {
-                let record = decode_change(bytes, segment.seed).and_then(|(change, _)| own(change));
+                let record =
+                    decode_change(bytes, segment.seed).and_then(|(change, _)| to_record(change));
                 // What was loaded for an earlier record may be older than this one.
-                if record.is_some() || fresh {
+                if record.is_some() || just_loaded {
                     return Ok(record);
                 }
-            } else if fresh && needed.is_none_or(|needed| needed <= wanted) {
+            } else if just_loaded && needed.is_none_or(|needed| needed <= wanted) {
                 return Ok(None);
             }
             // A damaged length must not ask for more than the file has.
             let left = segment.bytes().saturating_sub(offset);
             match needed {
                 Some(needed) if needed as u64 <= left => wanted = wanted.max(needed),
-                _ if fresh => return Ok(None),
+                _ if just_loaded => return Ok(None),
                 _ => {}
             }
         }
@@ -130,11 +131,11 @@ async fn read_one(
             offset,
             bytes,
         });
-        fresh = true;
+        just_loaded = true;
     }
 }
 
-fn own(change: Change<'_>) -> Option<Record> {
+fn to_record(change: Change<'_>) -> Option<Record> {
     match change {
         Change::Record {
             position,

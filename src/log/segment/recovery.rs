@@ -16,13 +16,13 @@ use std::sync::Arc;
 use memchr::memmem::Finder;
 
 use crate::error::Fatal;
-use crate::log::shutdown_marker::Found;
+use crate::log::shutdown_marker::PreviousShutdown;
 use crate::rt::file::BLOCK_BYTES;
 
-use super::super::{Cut, Progress};
-use super::file::{self, Named, SegmentFile};
+use super::super::{Progress, TruncatedTail};
+use super::file::{self, FileKind, SegmentFile};
 use super::format::{
-    Change, FRAME_MAGIC, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderFlaw,
+    Change, FRAME_MAGIC, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderError,
 };
 use super::index::Index;
 
@@ -37,9 +37,9 @@ pub(super) struct Recovered {
     pub(super) ready: Option<Arc<SegmentFile>>,
     /// Sequence number of the next frame.
     pub(super) frame_next: u64,
-    pub(super) cut: Option<Cut>,
+    pub(super) truncated: Option<TruncatedTail>,
     /// From where on the last segment must be emptied where there was a cut.
-    pub(super) cut_offset: u64,
+    pub(super) truncate_offset: u64,
     /// Segments that a finished purge, or the cut, left without use; oldest first.
     pub(super) purged: Vec<Arc<SegmentFile>>,
     pub(super) surplus: Vec<Arc<SegmentFile>>,
@@ -59,7 +59,7 @@ struct End {
 
 /// A later frame, found behind the end of the walk.
 #[derive(Clone, Copy)]
-struct Later {
+struct LaterFrame {
     /// Position in the list of segments.
     at: usize,
     offset: u64,
@@ -67,8 +67,8 @@ struct Later {
 }
 
 /// What lies behind the end of the walk.
-struct Behind {
-    first: Later,
+struct TrailingFrames {
+    first: LaterFrame,
     /// The highest watermark of all that lies there.
     watermark: u64,
 }
@@ -90,7 +90,7 @@ struct Walk<'a> {
 /// Recovers the log in `directory`; writes only to make a cut final.
 pub(super) fn recover(
     directory: &Path,
-    found: Found,
+    last_run: PreviousShutdown,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Recovered, Fatal> {
     let (segments, spares) = list(directory)?;
@@ -110,21 +110,21 @@ pub(super) fn recover(
         loaded: None,
     };
     let end = walk.run()?;
-    let behind = walk.find_later(&end)?;
-    let cut = walk.judge(&end, &behind, found)?;
+    let trailing = walk.find_later(&end)?;
+    let truncated = walk.check_end(&end, &trailing, last_run)?;
     walk.check_start()?;
-    walk.finish(end, cut, spares)
+    walk.finish(end, truncated, spares)
 }
 
 /// A directory's segments, oldest first, and its spare files with their numbers.
 type Listing = (Vec<Arc<SegmentFile>>, Vec<(u64, PathBuf)>);
 
 /// Whether a log of this kind lies in `directory`.
-pub(in crate::log) fn is_in(directory: &Path) -> bool {
+pub(in crate::log) fn exists_in(directory: &Path) -> bool {
     let is_segment = |entry: fs::DirEntry| {
         matches!(
-            file::named(&entry.file_name().to_string_lossy()),
-            Named::Segment(_)
+            file::file_kind(&entry.file_name().to_string_lossy()),
+            FileKind::Segment(_)
         )
     };
     fs::read_dir(directory)
@@ -132,15 +132,15 @@ pub(in crate::log) fn is_in(directory: &Path) -> bool {
 }
 
 fn list(directory: &Path) -> Result<Listing, Fatal> {
-    let reading = |error| Fatal::io("reading the directory", directory, error);
+    let read_error = |error| Fatal::io("reading the directory", directory, error);
     let mut sequences = Vec::new();
     let mut spares = Vec::new();
-    for entry in fs::read_dir(directory).map_err(reading)? {
-        let entry = entry.map_err(reading)?;
-        match file::named(&entry.file_name().to_string_lossy()) {
-            Named::Segment(sequence) => sequences.push(sequence),
-            Named::Spare(sequence) => spares.push((sequence, entry.path())),
-            Named::Other => {}
+    for entry in fs::read_dir(directory).map_err(read_error)? {
+        let entry = entry.map_err(read_error)?;
+        match file::file_kind(&entry.file_name().to_string_lossy()) {
+            FileKind::Segment(sequence) => sequences.push(sequence),
+            FileKind::Spare(sequence) => spares.push((sequence, entry.path())),
+            FileKind::Other => {}
         }
     }
     sequences.sort_unstable();
@@ -181,11 +181,11 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
                 header.sequence
             ),
         }),
-        Err(SegmentHeaderFlaw::Version(version)) => Err(Fatal::Setup(format!(
+        Err(SegmentHeaderError::Version(version)) => Err(Fatal::Setup(format!(
             "{} was written by a later release (format version {version}): start that release",
             path.display()
         ))),
-        Err(SegmentHeaderFlaw::Damaged) => Err(Fatal::Corrupt {
+        Err(SegmentHeaderError::Damaged) => Err(Fatal::Corrupt {
             what: format!(
                 "checksum mismatch in the header of {} (byte 0)",
                 path.display()
@@ -219,10 +219,10 @@ impl Walk<'_> {
         };
         for at in 0..self.segments.len() {
             self.load(at)?;
-            let found = self.follow(at)?;
+            let found = self.replay_segment(at)?;
             // A segment without a frame behind the end is one made ready, or rotated over.
-            let begun = found.offset > SEGMENT_HEADER_BYTES;
-            if at == 0 || begun || (found.torn.is_some() && end.torn.is_none()) {
+            let has_frames = found.offset > SEGMENT_HEADER_BYTES;
+            if at == 0 || has_frames || (found.torn.is_some() && end.torn.is_none()) {
                 end = found;
             }
             self.done.bytes_done += self.segments[at].bytes();
@@ -232,7 +232,7 @@ impl Walk<'_> {
     }
 
     /// Follows the frames of segment `at`: where they end, and how.
-    fn follow(&mut self, at: usize) -> Result<End, Fatal> {
+    fn replay_segment(&mut self, at: usize) -> Result<End, Fatal> {
         let segment = self.segments[at].clone();
         let mut offset = SEGMENT_HEADER_BYTES;
         loop {
@@ -292,10 +292,10 @@ impl Walk<'_> {
     }
 
     /// The frames behind the end whose headers hold.
-    fn find_later(&mut self, end: &End) -> Result<Option<Behind>, Fatal> {
+    fn find_later(&mut self, end: &End) -> Result<Option<TrailingFrames>, Fatal> {
         let finder = Finder::new(&FRAME_MAGIC);
         let after = self.expected.map_or(0, |next| next.saturating_sub(1));
-        let mut behind: Option<Behind> = None;
+        let mut trailing: Option<TrailingFrames> = None;
         for at in end.at..self.segments.len() {
             self.load(at)?;
             let segment = &self.segments[at];
@@ -315,33 +315,33 @@ impl Walk<'_> {
                     continue;
                 }
                 let sequence = header.sequence;
-                let later = Later {
+                let later = LaterFrame {
                     at,
                     offset,
                     sequence,
                 };
-                let behind = behind.get_or_insert(Behind {
+                let trailing = trailing.get_or_insert(TrailingFrames {
                     first: later,
                     watermark: 0,
                 });
-                behind.watermark = behind.watermark.max(header.watermark);
-                if sequence < behind.first.sequence {
-                    behind.first = later;
+                trailing.watermark = trailing.watermark.max(header.watermark);
+                if sequence < trailing.first.sequence {
+                    trailing.first = later;
                 }
             }
         }
-        Ok(behind)
+        Ok(trailing)
     }
 
     /// Decides between the end of the log, a cut, and damage.
-    fn judge(
+    fn check_end(
         &self,
         end: &End,
-        behind: &Option<Behind>,
-        found: Found,
-    ) -> Result<Option<Cut>, Fatal> {
+        trailing: &Option<TrailingFrames>,
+        last_run: PreviousShutdown,
+    ) -> Result<Option<TruncatedTail>, Fatal> {
         let Some(segment) = self.segments.get(end.at) else {
-            return match found.clean {
+            return match last_run.clean {
                 Some(frames) if frames > 1 => Err(Fatal::Corrupt {
                     what: format!(
                         "the log was closed cleanly after frame {}, but all its segments are missing",
@@ -351,10 +351,10 @@ impl Walk<'_> {
                 _ => Ok(None),
             };
         };
-        if let Some(behind) = behind {
-            let first = behind.first;
+        if let Some(trailing) = trailing {
+            let first = trailing.first;
             let frame = self.expected.unwrap_or(first.sequence.saturating_sub(1));
-            if behind.watermark >= frame || !found.boot_changed {
+            if trailing.watermark >= frame || !last_run.boot_changed {
                 return Err(Fatal::Corrupt {
                     what: format!(
                         "{}, but the later frame {} in {} at byte {} is intact",
@@ -365,7 +365,7 @@ impl Walk<'_> {
                     ),
                 });
             }
-        } else if let Some(frames) = found.clean
+        } else if let Some(frames) = last_run.clean
             && self.expected.is_none_or(|next| next < frames)
         {
             return Err(Fatal::Corrupt {
@@ -376,19 +376,19 @@ impl Walk<'_> {
                 ),
             });
         }
-        if behind.is_none() && end.torn.is_none() && !end.suspicious {
+        if trailing.is_none() && end.torn.is_none() && !end.suspicious {
             return Ok(None);
         }
-        Ok(Some(Cut {
+        Ok(Some(TruncatedTail {
             file: segment.path.clone(),
             offset: end.offset,
-            bytes: self.cut_bytes(end),
-            machine_crash: behind.is_some(),
+            bytes: self.truncated_bytes(end),
+            machine_crash: trailing.is_some(),
         }))
     }
 
     /// Names the place of a frame that cannot be read.
-    fn describe(&self, end: &End, frame: u64, later: Option<Later>) -> String {
+    fn describe(&self, end: &End, frame: u64, later: Option<LaterFrame>) -> String {
         let (at, offset, ordinal) = match (end.torn, later) {
             (Some((offset, ordinal)), _) => (end.at, offset, ordinal),
             // The next segment was begun, and not with the frame that is there now.
@@ -397,19 +397,19 @@ impl Walk<'_> {
             }
             (None, _) => (end.at, end.offset, 0),
         };
-        let good = match self.index.last() {
+        let last_valid = match self.index.last() {
             Some(last) => format!("the last valid record is index {}", last.index),
             None => "no valid record precedes it".to_owned(),
         };
         format!(
-            "{} at byte {offset}: frame {frame}, record {ordinal} in it, cannot be read ({good})",
+            "{} at byte {offset}: frame {frame}, record {ordinal} in it, cannot be read ({last_valid})",
             self.segments[at].path.display()
         )
     }
 
     /// Bytes behind the end, in its segment, up to the last that is not zero. A recycled file's
     /// cannot be told from stale ones.
-    fn cut_bytes(&self, end: &End) -> u64 {
+    fn truncated_bytes(&self, end: &End) -> u64 {
         let segment = &self.segments[end.at];
         if segment.header.recycled {
             return 0;
@@ -447,17 +447,17 @@ impl Walk<'_> {
     fn finish(
         self,
         end: End,
-        cut: Option<Cut>,
+        truncated: Option<TruncatedTail>,
         spares: Vec<(u64, PathBuf)>,
     ) -> Result<Recovered, Fatal> {
         let mut segments: VecDeque<_> = self.segments.into();
-        let mut behind: Vec<_> = match segments.is_empty() {
+        let mut trailing: Vec<_> = match segments.is_empty() {
             true => Vec::new(),
             false => segments.drain(end.at + 1..).collect(),
         };
         let mut ready = None;
-        if cut.is_none() && !behind.is_empty() {
-            ready = Some(behind.remove(0));
+        if truncated.is_none() && !trailing.is_empty() {
+            ready = Some(trailing.remove(0));
         }
         let mut purged = Vec::new();
         let oldest_live = self.index.oldest_segment();
@@ -475,10 +475,10 @@ impl Walk<'_> {
             offset: end.offset.next_multiple_of(BLOCK_BYTES as u64),
             ready,
             frame_next: self.expected.unwrap_or(1),
-            cut,
-            cut_offset: end.offset,
+            truncated,
+            truncate_offset: end.offset,
             purged,
-            surplus: behind,
+            surplus: trailing,
             spares,
         })
     }

@@ -14,7 +14,7 @@ use crate::log::space::{Priority, Throttle};
 use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
 
 use super::super::fault::{self, Access, Faults, Poison};
-use super::super::memory::{MaxByIndex, Memory};
+use super::super::memory::{LogCache, MaxByIndex};
 use super::super::{Done, Options, Record};
 use super::file::{Fill, SegmentFile};
 use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES, Splice};
@@ -51,7 +51,7 @@ pub(super) enum Phase {
 pub(super) type SyncWaiter = oneshot::Sender<io::Result<()>>;
 
 pub(super) struct State {
-    pub(super) memory: Memory,
+    pub(super) memory: LogCache,
     index: Index,
     queue: VecDeque<Batch>,
     /// Truncations in the queue: until they are written the index may hold records that are gone.
@@ -79,14 +79,14 @@ pub(super) struct State {
     purge_durable: u64,
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
-    mark: ShutdownMarker,
+    marker: ShutdownMarker,
     pub(super) faults: Option<Faults>,
     pub(super) throttle: Throttle,
 }
 
 /// How far the log had been written when a sync began.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Point {
+pub(super) struct SyncPoint {
     frame: u64,
     index: u64,
 }
@@ -95,7 +95,7 @@ impl State {
     pub(super) fn new(
         directory: &Path,
         recovered: Recovered,
-        mark: ShutdownMarker,
+        marker: ShutdownMarker,
         options: &Options,
     ) -> Self {
         let Recovered {
@@ -107,7 +107,7 @@ impl State {
             ..
         } = recovered;
         State {
-            memory: Memory::new(
+            memory: LogCache::new(
                 index.purged(),
                 index.last(),
                 index.start(),
@@ -131,7 +131,7 @@ impl State {
             purge_durable: 0,
             sync_waiters: Vec::new(),
             buffer: AlignedBuffer::new(),
-            mark,
+            marker,
             faults: options.faults.clone(),
             throttle: Throttle::new(directory),
         }
@@ -142,9 +142,9 @@ impl State {
     }
 
     /// Refuses everything from here on; the first reason stays.
-    pub(super) fn set_poison(&mut self, doing: &str, error: &io::Error) -> io::Error {
+    pub(super) fn set_poison(&mut self, action: &str, error: &io::Error) -> io::Error {
         self.poison
-            .get_or_insert_with(|| Poison::new(self.throttle.directory(), doing, error))
+            .get_or_insert_with(|| Poison::new(self.throttle.directory(), action, error))
             .error()
     }
 
@@ -196,18 +196,18 @@ impl State {
     }
 
     /// What the next frame takes from the queue, with its bytes: as much as the soft bound allows.
-    pub(super) fn take_turn(&mut self) -> (Vec<Batch>, u64) {
+    pub(super) fn take_batches(&mut self) -> (Vec<Batch>, u64) {
         let header_bytes = FRAME_HEADER_BYTES as u64;
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
-        let (turn, bytes) = queue::take_group(&mut self.queue, frame_bytes, bytes_max);
-        self.truncations_queued -= queue::truncations(&turn);
-        (turn, header_bytes + bytes)
+        let (batches, bytes) = queue::take_group(&mut self.queue, frame_bytes, bytes_max);
+        self.truncations_queued -= queue::truncations(&batches);
+        (batches, header_bytes + bytes)
     }
 
     /// Takes back a turn that has to wait. Returns whether a purge has overtaken it.
-    pub(super) fn requeue(&mut self, turn: Vec<Batch>) -> bool {
-        self.truncations_queued += queue::truncations(&turn);
-        queue::requeue(&mut self.queue, turn)
+    pub(super) fn requeue(&mut self, batches: Vec<Batch>) -> bool {
+        self.truncations_queued += queue::truncations(&batches);
+        queue::requeue(&mut self.queue, batches)
     }
 
     pub(super) fn has_queued(&self) -> bool {
@@ -220,8 +220,13 @@ impl State {
     }
 
     /// Whether `records`, none of which asks for a sync, can be written at once.
-    pub(super) fn takes_plain(&mut self, records: &[Record], preallocator: &Preallocator) -> bool {
-        if self.phase == Phase::Writing || !self.queue.is_empty() || !self.mark.admits_unsynced() {
+    pub(super) fn can_write_inline(
+        &mut self,
+        records: &[Record],
+        preallocator: &Preallocator,
+    ) -> bool {
+        if self.phase == Phase::Writing || !self.queue.is_empty() || !self.marker.admits_unsynced()
+        {
             return false;
         }
         let bytes = FRAME_HEADER_BYTES as u64 + records_bytes(records);
@@ -229,13 +234,13 @@ impl State {
             return false;
         }
         self.prepare_ahead(preallocator);
-        let fits = self.has_room(bytes) || (self.rotate_to_ready() && self.has_room(bytes));
+        let fits = self.fits_in_tail(bytes) || (self.rotate_to_ready() && self.fits_in_tail(bytes));
         fits && self.allocate(bytes, Priority::Data).is_ok()
     }
 
-    /// Writes `records` through the page cache. The caller has asked `takes_plain`.
-    pub(super) fn write_plain(&mut self, records: &[Record]) -> io::Result<()> {
-        let result = self.write_records_plain(records);
+    /// Writes `records` through the page cache. The caller has asked `can_write_inline`.
+    pub(super) fn write_inline(&mut self, records: &[Record]) -> io::Result<()> {
+        let result = self.write_records_inline(records);
         match result {
             Ok(()) => {
                 self.evict();
@@ -245,10 +250,10 @@ impl State {
         }
     }
 
-    fn write_records_plain(&mut self, records: &[Record]) -> io::Result<()> {
+    fn write_records_inline(&mut self, records: &[Record]) -> io::Result<()> {
         let mut buffer = std::mem::take(&mut self.buffer);
         let splices = self.encode_records(&mut buffer, records);
-        let result = self.put_buffered(&buffer, &splices);
+        let result = self.write_buffered(&buffer, &splices);
         self.buffer = buffer;
         result
     }
@@ -274,10 +279,10 @@ impl State {
 
     /// Encodes a turn as the next frame and takes it into the index. The buffer must have come
     /// from [`State::take_buffer`].
-    pub(super) fn encode_turn(&mut self, buffer: &mut AlignedBuffer, turn: &[Batch]) {
+    pub(super) fn encode_batches(&mut self, buffer: &mut AlignedBuffer, batches: &[Batch]) {
         let tail = self.tail().clone();
         let mut encoder = FrameEncoder::new(buffer, tail.seed, self.offset);
-        for batch in turn {
+        for batch in batches {
             match &batch.operation {
                 Operation::Records(records) => {
                     for record in records {
@@ -319,11 +324,15 @@ impl State {
     }
 
     /// Writes an encoded frame through the page cache, at the offset it was encoded for.
-    pub(super) fn put_buffered(&mut self, frame: &[u8], splices: &[Splice<'_>]) -> io::Result<()> {
+    pub(super) fn write_buffered(
+        &mut self,
+        frame: &[u8],
+        splices: &[Splice<'_>],
+    ) -> io::Result<()> {
         fault::check(&self.faults, Access::Write)?;
         let bytes = self.tail().write_spliced_at(frame, splices, self.offset)?;
         self.advance(bytes);
-        self.note_unsynced();
+        self.mark_tail_unsynced();
         Ok(())
     }
 
@@ -334,7 +343,7 @@ impl State {
         self.frame_next += 1;
     }
 
-    pub(super) fn note_unsynced(&mut self) {
+    pub(super) fn mark_tail_unsynced(&mut self) {
         let tail = self.tail();
         if self
             .unsynced
@@ -352,24 +361,24 @@ impl State {
 
     /// Begins a sync: the segments to sync, and the point that will then be durable. The next
     /// frame begins on a fresh block, so that a synced one is never written again.
-    pub(super) fn begin_sync(&mut self) -> (Vec<Arc<SegmentFile>>, Point) {
+    pub(super) fn start_sync(&mut self) -> (Vec<Arc<SegmentFile>>, SyncPoint) {
         self.align();
-        (std::mem::take(&mut self.unsynced), self.point())
+        (std::mem::take(&mut self.unsynced), self.sync_point())
     }
 
     pub(super) fn align(&mut self) {
         self.offset = self.offset.next_multiple_of(BLOCK_BYTES as u64);
     }
 
-    pub(super) fn point(&self) -> Point {
-        Point {
+    pub(super) fn sync_point(&self) -> SyncPoint {
+        SyncPoint {
             frame: self.frame_next - 1,
             index: self.index.last().map_or(0, |last| last.index),
         }
     }
 
-    /// Everything up to `point` is on disk.
-    pub(super) fn finish_sync(&mut self, point: Point) {
+    /// Everything up to `sync_point` is on disk.
+    pub(super) fn finish_sync(&mut self, point: SyncPoint) {
         self.frame_synced = self.frame_synced.max(point.frame);
         self.index_synced = self.index_synced.max(point.index);
     }
@@ -377,7 +386,7 @@ impl State {
     /// Everything up to the frame just written is on disk, purges included.
     pub(super) fn finish_durable(&mut self) {
         self.durable_frames += 1;
-        self.finish_sync(self.point());
+        self.finish_sync(self.sync_point());
         if let Some(oldest) = self.purge_written.take() {
             self.purge_durable = oldest;
         }
@@ -426,11 +435,12 @@ impl State {
 
     /// Whether a frame of `bytes` goes into the last segment. One that no segment could take goes
     /// where it is and makes the file longer.
-    pub(super) fn has_room(&self, bytes: u64) -> bool {
+    pub(super) fn fits_in_tail(&self, bytes: u64) -> bool {
         let tail = self.tail();
         let end = self.offset.next_multiple_of(BLOCK_BYTES as u64)
             + bytes.next_multiple_of(BLOCK_BYTES as u64);
-        end <= tail.bytes() || (bytes > tail.capacity() && end <= OFFSET_MAX && self.is_roomy())
+        end <= tail.bytes()
+            || (bytes > tail.capacity() && end <= OFFSET_MAX && self.tail_has_space())
     }
 
     /// Allocates the blocks for a frame that makes the last segment longer. Others have theirs already.
@@ -445,14 +455,14 @@ impl State {
 
     /// Whether the last segment is at its beginning or is a whole one; a short file (cut by
     /// someone) is left as soon as it is full.
-    fn is_roomy(&self) -> bool {
+    fn tail_has_space(&self) -> bool {
         self.offset < self.tail().bytes()
     }
 
     /// Asks for the next segment once the last one is half full.
     pub(super) fn prepare_ahead(&mut self, preallocator: &Preallocator) {
-        if let Some(answer) = &mut self.preparing {
-            match answer.try_recv() {
+        if let Some(receiver) = &mut self.preparing {
+            match receiver.try_recv() {
                 Ok(None) => {}
                 Ok(Some(Ok(segment))) => {
                     self.ready = Some(segment);
@@ -509,21 +519,21 @@ impl State {
     }
 
     pub(super) fn mark_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
-        self.mark.relax()
+        self.marker.relax()
     }
 
     pub(super) fn mark_synced(&mut self) {
         if self.phase == Phase::Idle && self.poison.is_none() && !self.has_unsynced() {
-            self.mark.report_synced();
+            self.marker.report_synced();
         }
     }
 
-    pub(super) fn mark_loss_kept(&mut self) -> io::Result<()> {
-        self.mark.loss_kept()
+    pub(super) fn mark_loss_persisted(&mut self) -> io::Result<()> {
+        self.marker.loss_persisted()
     }
 
     pub(super) fn mark_closed(&mut self) -> io::Result<()> {
-        self.mark.close(self.frame_next)
+        self.marker.close(self.frame_next)
     }
 }
 

@@ -64,7 +64,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// A copy of `directory` with the segment `path` put through `change`.
-fn changed(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Scratch {
+fn modified_copy(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Scratch {
     let target = Scratch::new("changed");
     copy(directory, &target);
     let path = target.join(path.file_name().expect("a name"));
@@ -75,7 +75,7 @@ fn changed(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> 
 }
 
 /// Writes `count` records, one frame each, and drops the log without a clean stop.
-async fn written(directory: &Path, count: u64, sync: impl Fn(u64) -> bool) {
+async fn write_and_kill(directory: &Path, count: u64, sync: impl Fn(u64) -> bool) {
     let (log, _) = open(directory).expect("open");
     for index in 1..=count {
         let payload = format!("payload {index}").repeat(1 + index as usize % 3);
@@ -88,20 +88,20 @@ async fn written(directory: &Path, count: u64, sync: impl Fn(u64) -> bool) {
     kill(log).await;
 }
 
-fn damage(result: Opened) -> String {
+fn expect_corrupt(result: Opened) -> String {
     match result {
-        Err(Fatal::Corrupt { what }) => what,
+        Err(Fatal::Corrupt { what: message }) => message,
         Err(other) => panic!("another refusal: {other}"),
         Ok((_, recovery)) => panic!("opened, with {recovery:?}"),
     }
 }
 
 #[test]
-fn a_tail_cut_at_every_byte_gives_back_all_earlier_records() {
+fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
     for (sync, by_zeros) in [(true, true), (false, true), (false, false)] {
         run_test(async {
             let directory = Scratch::new("cut");
-            written(&directory, 6, |_| sync).await;
+            write_and_kill(&directory, 6, |_| sync).await;
             let path = segments(&directory)[0].clone();
             let frames = frames(&path);
             assert_eq!(frames.len(), 6);
@@ -111,7 +111,7 @@ fn a_tail_cut_at_every_byte_gives_back_all_earlier_records() {
                 .step_by(5)
                 .chain(last..last + last_bytes);
             for cut in cuts {
-                let target = changed(&directory, &path, |bytes| {
+                let target = modified_copy(&directory, &path, |bytes| {
                     if by_zeros {
                         bytes[cut as usize..].fill(0);
                     } else {
@@ -119,10 +119,10 @@ fn a_tail_cut_at_every_byte_gives_back_all_earlier_records() {
                     }
                 });
                 let (log, recovery) = open(&target).expect("a torn tail opens");
-                let whole = frames.iter().filter(|(at, bytes, _)| at + bytes <= cut);
+                let intact = frames.iter().filter(|(at, bytes, _)| at + bytes <= cut);
                 // Zeros may stand for the zeros that were there.
                 let lost = 6 - recovery.records;
-                assert!(recovery.records >= whole.count() as u64, "cut at {cut}");
+                assert!(recovery.records >= intact.count() as u64, "cut at {cut}");
                 assert!(lost <= 2);
                 let records = contents(&*log).await;
                 assert_eq!(records.len() as u64, recovery.records);
@@ -134,7 +134,7 @@ fn a_tail_cut_at_every_byte_gives_back_all_earlier_records() {
                 append_all(&*log, vec![record(2, next, b"after", true)]).await;
                 kill(log).await;
                 let (log, recovery) = open(&target).expect("opens again");
-                assert_eq!(recovery.cut, None, "the cut at {cut} was final");
+                assert_eq!(recovery.truncated, None, "the cut at {cut} was final");
                 let after = contents(&*log).await;
                 assert_eq!(after[..records.len()], records[..]);
                 assert_eq!(after.len() as u64, next);
@@ -145,11 +145,11 @@ fn a_tail_cut_at_every_byte_gives_back_all_earlier_records() {
 }
 
 #[test]
-fn a_flip_in_the_middle_refuses_and_names_the_place() {
+fn a_bit_flip_mid_log_fails_open_and_reports_the_frame() {
     for sync in [true, false] {
         run_test(async {
             let directory = Scratch::new("flip");
-            written(&directory, 60, |_| sync).await;
+            write_and_kill(&directory, 60, |_| sync).await;
             let mut random = Random::new(3);
             for path in segments(&directory) {
                 let frames = frames(&path);
@@ -161,19 +161,20 @@ fn a_flip_in_the_middle_refuses_and_names_the_place() {
                     let (at, bytes, number) = frames[random.below(frames.len() as u64) as usize];
                     let flip = at + random.below(bytes);
                     let bit = 1u8 << random.below(8);
-                    let target = changed(&directory, &path, |bytes| bytes[flip as usize] ^= bit);
-                    let what = damage(open(&target));
+                    let target =
+                        modified_copy(&directory, &path, |bytes| bytes[flip as usize] ^= bit);
+                    let message = expect_corrupt(open(&target));
                     let name = path.file_name().expect("a name").to_string_lossy();
-                    assert!(what.contains(&*name), "{what}");
+                    assert!(message.contains(&*name), "{message}");
                     assert!(
-                        what.contains(&format!("frame {number},")),
-                        "{number}: {what}"
+                        message.contains(&format!("frame {number},")),
+                        "{number}: {message}"
                     );
                     let good = format!("the last valid record is index {}", number - 1);
-                    assert!(number == 1 || what.contains(&good), "{what}");
+                    assert!(number == 1 || message.contains(&good), "{message}");
                     if sync {
                         // A durable frame is damaged whatever boot it is.
-                        damage(open_after_reboot(&target));
+                        expect_corrupt(open_after_reboot(&target));
                     }
                 }
             }
@@ -182,48 +183,48 @@ fn a_flip_in_the_middle_refuses_and_names_the_place() {
 }
 
 #[test]
-fn a_flip_in_a_segment_header_refuses() {
+fn a_bit_flip_in_a_segment_header_fails_open() {
     run_test(async {
         let directory = Scratch::new("header");
-        written(&directory, 3, |_| true).await;
+        write_and_kill(&directory, 3, |_| true).await;
         let path = segments(&directory)[0].clone();
         for at in 0..32 {
-            let target = changed(&directory, &path, |bytes| bytes[at] ^= 4);
+            let target = modified_copy(&directory, &path, |bytes| bytes[at] ^= 4);
             assert!(open(&target).is_err(), "byte {at}");
         }
     });
 }
 
 #[test]
-fn after_a_reboot_the_unsynced_end_is_cut_and_said_to_be() {
+fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
     run_test(async {
         let directory = Scratch::new("reboot");
         // 1..=10 durable, 11..=20 not.
-        written(&directory, 20, |index| index <= 10).await;
+        write_and_kill(&directory, 20, |index| index <= 10).await;
         let path = segments(&directory)[0].clone();
         let (at, bytes, _) = frames(&path)[14];
-        let target = changed(&directory, &path, |content| {
+        let target = modified_copy(&directory, &path, |content| {
             content[at as usize..(at + bytes) as usize].fill(0);
         });
-        damage(open(&target));
+        expect_corrupt(open(&target));
         let (log, recovery) = open_after_reboot(&target).expect("opens");
         assert_eq!(recovery.records, 14);
         assert!(recovery.acknowledged_may_be_lost);
-        assert!(recovery.cut.expect("a cut").machine_crash);
+        assert!(recovery.truncated.expect("a cut").machine_crash);
         // The frames that were cut must not come back behind new ones.
         append_all(&*log, vec![record(2, 15, b"new", false)]).await;
         kill(log).await;
         let (log, recovery) = open_after_reboot(&target).expect("opens");
-        assert_eq!((recovery.records, recovery.cut), (15, None));
+        assert_eq!((recovery.records, recovery.truncated), (15, None));
         assert_eq!(contents(&*log).await[14].2, "new");
     });
 }
 
 #[test]
-fn a_reboot_loses_nothing_where_every_record_was_synced_or_the_stop_was_clean() {
+fn a_reboot_after_synced_writes_or_a_clean_shutdown_reports_no_loss() {
     run_test(async {
         let directory = Scratch::new("synced");
-        written(&directory, 5, |_| true).await;
+        write_and_kill(&directory, 5, |_| true).await;
         let (log, recovery) = open_after_reboot(&directory).expect("opens");
         assert!(recovery.boot_changed && !recovery.acknowledged_may_be_lost);
         append_all(&*log, vec![record(1, 6, b"low", false)]).await;
@@ -235,7 +236,7 @@ fn a_reboot_loses_nothing_where_every_record_was_synced_or_the_stop_was_clean() 
 }
 
 #[test]
-fn after_a_clean_stop_a_missing_end_is_damage() {
+fn a_missing_tail_after_a_clean_shutdown_is_corruption() {
     run_test(async {
         let directory = Scratch::new("clean");
         let (log, _) = open(&directory).expect("open");
@@ -246,15 +247,15 @@ fn after_a_clean_stop_a_missing_end_is_damage() {
         kill(log).await;
         let path = segments(&directory)[0].clone();
         let (at, bytes, _) = frames(&path)[3];
-        let target = changed(&directory, &path, |content| {
+        let target = modified_copy(&directory, &path, |content| {
             content[at as usize..(at + bytes) as usize].fill(0);
         });
-        assert!(damage(open(&target)).contains("closed cleanly after frame 4"));
+        assert!(expect_corrupt(open(&target)).contains("closed cleanly after frame 4"));
     });
 }
 
 #[test]
-fn a_missing_segment_refuses() {
+fn a_missing_segment_fails_open() {
     run_test(async {
         let directory = Scratch::new("hole");
         let (log, _) = open(&directory).expect("open");
@@ -268,14 +269,14 @@ fn a_missing_segment_refuses() {
             let target = Scratch::new("missing");
             copy(&directory, &target);
             fs::remove_file(target.join(path.file_name().expect("a name"))).expect("removed");
-            let what = damage(open(&target));
-            assert!(what.contains("missing"), "{what}");
+            let message = expect_corrupt(open(&target));
+            assert!(message.contains("missing"), "{message}");
         }
     });
 }
 
 #[test]
-fn stale_frames_of_recycled_segments_never_come_back() {
+fn recovery_ignores_stale_frames_in_recycled_segments() {
     run_test(async {
         let directory = Scratch::new("stale");
         let mut random = Random::new(9);
@@ -284,7 +285,7 @@ fn stale_frames_of_recycled_segments_never_come_back() {
         for round in 0..30 {
             let (log, recovery) = open(&directory).expect("open");
             assert_eq!(recovery.records, next - first, "round {round}");
-            assert_eq!(recovery.cut, None, "round {round}");
+            assert_eq!(recovery.truncated, None, "round {round}");
             for _ in 0..20 {
                 let sync = random.below(2) == 0;
                 let payload = vec![round as u8; 4000];
@@ -307,10 +308,10 @@ fn stale_frames_of_recycled_segments_never_come_back() {
 }
 
 #[test]
-fn a_segment_stored_as_a_value_is_not_taken_for_frames() {
+fn a_segment_stored_as_a_payload_is_not_parsed_as_frames() {
     run_test(async {
         let directory = Scratch::new("nested");
-        written(&directory, 8, |_| true).await;
+        write_and_kill(&directory, 8, |_| true).await;
         let image = fs::read(&segments(&directory)[0]).expect("a segment");
         let (log, _) = open(&directory).expect("open");
         append_all(&*log, vec![record(1, 9, &image, true)]).await;
@@ -325,36 +326,36 @@ fn a_segment_stored_as_a_value_is_not_taken_for_frames() {
             }
         }
         assert_ne!(last.2, 0, "frame 9 is in {}", path.display());
-        let target = changed(&directory, &last.0, |bytes| {
+        let target = modified_copy(&directory, &last.0, |bytes| {
             bytes[(last.1 + last.2 - 20) as usize] ^= 1;
         });
         let (_, recovery) = open(&target).expect("a torn tail");
         assert_eq!(recovery.records, 8);
-        assert!(recovery.cut.is_some_and(|cut| !cut.machine_crash));
+        assert!(recovery.truncated.is_some_and(|cut| !cut.machine_crash));
     });
 }
 
 #[test]
-fn what_queues_behind_a_durable_write_goes_out_in_one_frame() {
+fn appends_queued_during_a_durable_write_share_one_frame() {
     run_test(async {
         let directory = Scratch::new("group");
         let (log, _) = open(&directory).expect("open");
-        let mut answers = vec![append(&*log, vec![record(1, 1, b"x", true)])];
+        let mut results = vec![append(&*log, vec![record(1, 1, b"x", true)])];
         crate::rt::yield_now().await;
         for index in 2..=50 {
-            answers.push(append(&*log, vec![record(1, index, b"x", true)]));
+            results.push(append(&*log, vec![record(1, index, b"x", true)]));
         }
-        for answer in answers {
-            answer.await.expect("done is called").expect("append");
+        for result in results {
+            result.await.expect("done is called").expect("append");
         }
         assert_eq!(frames(&segments(&directory)[0]).len(), 2);
     });
 }
 
 #[test]
-fn a_directory_that_cannot_be_written_is_refused_clearly() {
-    let refusal = run_test(async { open(Path::new("/proc/quorate-cannot")) });
-    let Err(Fatal::Setup(text)) = refusal else {
+fn an_unwritable_directory_fails_open_with_its_path() {
+    let result = run_test(async { open(Path::new("/proc/quorate-cannot")) });
+    let Err(Fatal::Setup(text)) = result else {
         panic!("no clear refusal");
     };
     assert!(text.contains("/proc/quorate-cannot"), "{text}");

@@ -27,7 +27,7 @@ pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
         // Held only while there is work, so that dropping the handle drops the log.
         {
             let Some(shared) = log.upgrade() else { return };
-            while shared.turn().await {}
+            while shared.step().await {}
         }
         signal.wait().await;
     }
@@ -35,24 +35,24 @@ pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 
 impl Shared {
     /// Does one piece of work; `false` when there was none.
-    async fn turn(&self) -> bool {
+    async fn step(&self) -> bool {
         if self.state.borrow().poison().is_some() {
-            self.refuse_all();
+            self.fail_all();
             return false;
         }
         if self.state.borrow().has_queued() {
-            self.write_turn().await;
+            self.write_next().await;
             return true;
         }
         if !self.state.borrow().sync_waiters.is_empty() {
-            self.sync_turn().await;
+            self.sync_for_waiters().await;
             return true;
         }
         false
     }
 
     /// Tells everybody who waits that the log is poisoned.
-    fn refuse_all(&self) {
+    fn fail_all(&self) {
         let (queue, waiters, error) = {
             let mut state = self.state.borrow_mut();
             let Some(error) = state.poison() else { return };
@@ -60,26 +60,29 @@ impl Shared {
             (state.take_queue(), waiters, error)
         };
         for batch in queue {
-            (batch.done)(Err(copy(&error)));
+            (batch.done)(Err(clone_error(&error)));
         }
         for waiter in waiters {
             // Whoever stopped waiting needs no answer.
-            let _ = waiter.send(Err(copy(&error)));
+            let _ = waiter.send(Err(clone_error(&error)));
         }
     }
 
     /// Writes the next frame from the queue and tells its batches.
-    async fn write_turn(&self) {
-        let (mut turn, bytes) = {
+    async fn write_next(&self) {
+        let (mut batches, bytes) = {
             let mut state = self.state.borrow_mut();
             state.phase = Phase::Writing;
-            state.take_turn()
+            state.take_batches()
         };
-        let priority = queue::priority(&turn);
-        let result = match self.make_room(bytes, priority).await {
-            Ok(None) => self.write_frame(&turn, bytes).await,
+        let priority = queue::priority(&batches);
+        let result = match self.reserve_space(bytes, priority).await {
+            Ok(None) => self.write_frame(&batches, bytes).await,
             // After an error the turn is refused with the rest of the queue.
-            Ok(Some(shortage)) => self.wait(std::mem::take(&mut turn), shortage).await,
+            Ok(Some(shortage)) => {
+                self.requeue_and_wait(std::mem::take(&mut batches), shortage)
+                    .await
+            }
             Err(error) => Err(error),
         };
         {
@@ -90,16 +93,16 @@ impl Shared {
                 Err(error) => drop(state.set_poison("writing to the log", error)),
             }
         }
-        for batch in turn {
+        for batch in batches {
             (batch.done)(match &result {
                 Ok(()) => Ok(()),
-                Err(error) => Err(copy(error)),
+                Err(error) => Err(clone_error(error)),
             });
         }
     }
 
-    async fn write_frame(&self, turn: &[Batch], bytes: u64) -> io::Result<()> {
-        let sync = turn.iter().any(|batch| batch.sync);
+    async fn write_frame(&self, batches: &[Batch], bytes: u64) -> io::Result<()> {
+        let sync = batches.iter().any(|batch| batch.sync);
         if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().mark_relaxed()) {
             marking.await?;
         }
@@ -114,13 +117,13 @@ impl Shared {
             if direct.is_some() {
                 state.align();
             }
-            state.encode_turn(&mut buffer, turn);
+            state.encode_batches(&mut buffer, batches);
             direct
         };
         if direct.is_some() {
-            return self.put_direct(buffer).await;
+            return self.write_direct(buffer).await;
         }
-        self.put_buffered(buffer, large).await?;
+        self.write_buffered(buffer, large).await?;
         if sync {
             self.sync_unsynced().await?;
             self.state.borrow_mut().finish_durable();
@@ -129,7 +132,7 @@ impl Shared {
     }
 
     /// Writes an encoded frame straight to the disk. Nothing unsynced lies before it.
-    async fn put_direct(&self, mut buffer: AlignedBuffer) -> io::Result<()> {
+    async fn write_direct(&self, mut buffer: AlignedBuffer) -> io::Result<()> {
         let (segment, offset, faults) = {
             let state = self.state.borrow();
             (state.tail().clone(), state.offset(), state.faults.clone())
@@ -138,14 +141,15 @@ impl Shared {
         let Some(fd) = segment.direct_fd() else {
             return Err(io::Error::other("the segment has no direct descriptor"));
         };
-        let at_once = segment.syncs_with_write() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
-        let is_short = buffer.len() <= limits::LOG_FRAME_BYTES_STANDING;
-        let stands = !at_once && is_short && blocking::is_allowed();
+        let write_syncs =
+            segment.syncs_with_write() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
+        let is_short = buffer.len() <= limits::INLINE_SYNC_BYTES_MAX;
+        let is_blocking = !write_syncs && is_short && blocking::is_allowed();
         buffer.pad_to(BLOCK_BYTES);
-        let (bytes, begun) = (buffer.len(), Instant::now());
-        let (written, buffer) = match stands {
+        let (bytes, started) = (buffer.len(), Instant::now());
+        let (written, buffer) = match is_blocking {
             true => blocking::write(fd, buffer, offset).await,
-            false => file::write_direct(fd, buffer, offset, at_once).await,
+            false => file::write_direct(fd, buffer, offset, write_syncs).await,
         };
         self.state.borrow_mut().return_buffer(buffer);
         let written = written?;
@@ -157,11 +161,11 @@ impl Shared {
         }
         // The seam is the same whatever the disk needs.
         fault::check(&faults, Access::Sync)?;
-        if !at_once && !stands {
+        if !write_syncs && !is_blocking {
             file::fdatasync(fd).await?;
         }
-        blocking::note(begun.elapsed());
-        segment.note_end(offset + bytes as u64);
+        blocking::record_latency(started.elapsed());
+        segment.record_end(offset + bytes as u64);
         let mut state = self.state.borrow_mut();
         state.advance(bytes as u64);
         state.finish_durable();
@@ -169,10 +173,10 @@ impl Shared {
     }
 
     /// Writes an encoded frame through the page cache; a large one off the executor.
-    async fn put_buffered(&self, buffer: AlignedBuffer, large: bool) -> io::Result<()> {
+    async fn write_buffered(&self, buffer: AlignedBuffer, large: bool) -> io::Result<()> {
         if !large {
             let mut state = self.state.borrow_mut();
-            let result = state.put_buffered(&buffer, &[]);
+            let result = state.write_buffered(&buffer, &[]);
             state.return_buffer(buffer);
             return result;
         }
@@ -191,13 +195,13 @@ impl Shared {
         state.return_buffer(buffer);
         result?;
         state.advance(bytes);
-        state.note_unsynced();
+        state.mark_tail_unsynced();
         Ok(())
     }
 
     /// Makes room for a frame of `bytes` after the last one, waiting for a new segment if need be, or returns what
     /// is lacking. Nothing of the frame is written before, so a shortage does the log no harm.
-    async fn make_room(&self, bytes: u64, priority: Priority) -> io::Result<Option<Shortage>> {
+    async fn reserve_space(&self, bytes: u64, priority: Priority) -> io::Result<Option<Shortage>> {
         if bytes > OFFSET_MAX - 2 * SEGMENT_HEADER_BYTES {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -227,31 +231,31 @@ impl Shared {
     /// Moves on to the next segment unless the last one takes a frame of `bytes`.
     async fn rotate_for(&self, bytes: u64) -> io::Result<()> {
         loop {
-            let answer = {
+            let receiver = {
                 let mut state = self.state.borrow_mut();
                 state.prepare_ahead(&self.preallocator);
-                match state.has_room(bytes) {
+                match state.fits_in_tail(bytes) {
                     true => return Ok(()),
                     false if state.rotate_to_ready() => continue,
                     false => state.take_preparing(&self.preallocator),
                 }
             };
-            let segment = file::answer(answer).await;
-            let segment = segment.unwrap_or_else(|| Err(preallocator::gone()))?;
+            let segment = file::receive_from_thread(receiver).await;
+            let segment = segment.unwrap_or_else(|| Err(preallocator::thread_exited()))?;
             self.state.borrow_mut().set_ready(segment);
         }
     }
 
-    /// Puts `turn` back into the queue, and waits until the next attempt is due.
-    async fn wait(&self, turn: Vec<Batch>, shortage: Shortage) -> io::Result<()> {
+    /// Puts `batches` back into the queue, and waits until the next attempt is due.
+    async fn requeue_and_wait(&self, batches: Vec<Batch>, shortage: Shortage) -> io::Result<()> {
         let (delay, (segments, point)) = {
             let mut state = self.state.borrow_mut();
-            let is_overtaken = state.requeue(turn);
+            let is_overtaken = state.requeue(batches);
             let delay = state.throttle.wait(shortage)?;
             if is_overtaken {
                 return Ok(());
             }
-            (delay, state.begin_sync())
+            (delay, state.start_sync())
         };
         // What was written before reaches the disk as promised.
         self.sync_segments(&segments).await?;
@@ -261,12 +265,12 @@ impl Shared {
     }
 
     /// Makes what was written before durable, for those who asked; plain appends go on meanwhile.
-    async fn sync_turn(&self) {
+    async fn sync_for_waiters(&self) {
         let (segments, point, waiters) = {
             let mut state = self.state.borrow_mut();
             state.phase = Phase::Syncing;
             let waiters = std::mem::take(&mut state.sync_waiters);
-            let (segments, point) = state.begin_sync();
+            let (segments, point) = state.start_sync();
             (segments, point, waiters)
         };
         let result = self.sync_segments(&segments).await;
@@ -285,13 +289,13 @@ impl Shared {
             // Whoever stopped waiting needs no answer.
             let _ = waiter.send(match &result {
                 Ok(()) => Ok(()),
-                Err(error) => Err(copy(error)),
+                Err(error) => Err(clone_error(error)),
             });
         }
     }
 
     async fn sync_unsynced(&self) -> io::Result<()> {
-        let (segments, _) = self.state.borrow_mut().begin_sync();
+        let (segments, _) = self.state.borrow_mut().start_sync();
         self.sync_segments(&segments).await
     }
 
@@ -306,6 +310,6 @@ impl Shared {
 }
 
 /// `io::Error` cannot be cloned: the same kind and text.
-fn copy(error: &io::Error) -> io::Error {
+fn clone_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }

@@ -35,7 +35,7 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
         Token {
             kind: Kind::End, ..
         } => 1,
-        other => decoder.refuse("the end", other),
+        other => decoder.fail("the end", other),
     }
 }
 
@@ -151,7 +151,7 @@ impl Decoder<'_> {
 
     /// Reads a string, and puts it on the stack.
     fn string(&mut self) -> Token {
-        let begin = self.at;
+        let start = self.at;
         self.at += 1;
         let from = self.at;
         let is_end = |byte: &u8| matches!(byte, b'"' | b'\\' | 0);
@@ -163,7 +163,7 @@ impl Decoder<'_> {
             self.at += 1;
             return Token {
                 kind: Kind::String,
-                at: begin,
+                at: start,
             };
         }
         self.scratch.clear();
@@ -189,7 +189,7 @@ impl Decoder<'_> {
         self.scratch.push_string();
         Token {
             kind: Kind::String,
-            at: begin,
+            at: start,
         }
     }
 
@@ -247,7 +247,7 @@ impl Decoder<'_> {
             Kind::Null => lua.push_light(std::ptr::null_mut()),
             Kind::ArrayBegin => self.array(),
             Kind::ObjectBegin => self.object(),
-            _ => self.refuse("value", token),
+            _ => self.fail("value", token),
         }
     }
 
@@ -273,7 +273,7 @@ impl Decoder<'_> {
                 match token.kind {
                     Kind::ArrayEnd => break,
                     Kind::Comma => token = self.next(),
-                    _ => self.refuse("comma or array end", token),
+                    _ => self.fail("comma or array end", token),
                 }
             }
         }
@@ -286,11 +286,11 @@ impl Decoder<'_> {
         if token.kind != Kind::ObjectEnd {
             loop {
                 if token.kind != Kind::String {
-                    self.refuse("object key string", token);
+                    self.fail("object key string", token);
                 }
                 token = self.next();
                 if token.kind != Kind::Colon {
-                    self.refuse("colon", token);
+                    self.fail("colon", token);
                 }
                 token = self.next();
                 self.value(token);
@@ -299,14 +299,14 @@ impl Decoder<'_> {
                 match token.kind {
                     Kind::ObjectEnd => break,
                     Kind::Comma => token = self.next(),
-                    _ => self.refuse("comma or object end", token),
+                    _ => self.fail("comma or object end", token),
                 }
             }
         }
         self.depth -= 1;
     }
 
-    fn refuse(&self, expected: &str, found: Token) -> ! {
+    fn fail(&self, expected: &str, found: Token) -> ! {
         let name = match found.kind {
             Kind::ObjectBegin => "T_OBJ_BEGIN",
             Kind::ObjectEnd => "T_OBJ_END",

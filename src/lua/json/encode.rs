@@ -42,11 +42,11 @@ impl Encoder {
             Kind::Nil => self.out.put(b"null"),
             Kind::Pointer if lua.pointer(-1).is_null() => self.out.put(b"null"),
             Kind::Table => self.put_table(depth + 1),
-            _ => self.refuse(-1, b": type not supported"),
+            _ => self.fail(-1, b": type not supported"),
         }
     }
 
-    fn refuse(&self, index: i32, reason: &[u8]) -> ! {
+    fn fail(&self, index: i32, reason: &[u8]) -> ! {
         let lua = self.lua;
         let name = lua.kind(index).name();
         lua.push_where(1);
@@ -59,8 +59,8 @@ impl Encoder {
 
     fn put_table(&mut self, depth: i32) {
         let lua = self.lua;
-        let most = self.options.encode_depth.min(DEPTH_MAX);
-        if depth > most || lua.check_stack(10) == 0 {
+        let max = self.options.encode_depth.min(DEPTH_MAX);
+        if depth > max || lua.check_stack(10) == 0 {
             lua.fail_with(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         match self.array_length() {
@@ -83,7 +83,7 @@ impl Encoder {
     /// The length of the table on top of the stack, if all its keys are those of an array.
     fn array_length(&self) -> i32 {
         let lua = self.lua;
-        let (mut items, mut most) = (0i32, 0i32);
+        let (mut items, mut max) = (0i32, 0i32);
         lua.push_nil();
         while lua.next(-2) != 0 {
             let key = match lua.kind(-2) {
@@ -94,20 +94,20 @@ impl Encoder {
                 lua.pop(2);
                 return -1;
             }
-            if key > most.into() {
-                most = number::cut_to_int(key);
+            if key > max.into() {
+                max = number::truncate_i32(key);
             }
             items += 1;
             lua.pop(1);
         }
         let options = &self.options;
         let is_sparse = options.sparse_ratio > 0
-            && i64::from(most) > i64::from(items) * i64::from(options.sparse_ratio)
-            && most > options.sparse_safe;
+            && i64::from(max) > i64::from(items) * i64::from(options.sparse_ratio)
+            && max > options.sparse_safe;
         match is_sparse {
-            false => most,
+            false => max,
             true if options.sparse_convert => -1,
-            true => self.refuse(-1, b": excessively sparse array"),
+            true => self.fail(-1, b": excessively sparse array"),
         }
     }
 
@@ -128,7 +128,7 @@ impl Encoder {
                     self.out.put_byte(b'"');
                 }
                 Kind::String => self.put_text(lua.bytes(-2).unwrap_or_default()),
-                _ => self.refuse(-2, b": table key must be a number or string"),
+                _ => self.fail(-2, b": table key must be a number or string"),
             }
             self.out.put_byte(b':');
             self.put(depth);
@@ -142,7 +142,7 @@ impl Encoder {
             match self.options.encode_invalid {
                 Invalid::Refused => {
                     self.lua.push_number(number);
-                    self.refuse(-1, b": must not be NaN or Inf");
+                    self.fail(-1, b": must not be NaN or Inf");
                 }
                 Invalid::Null => return self.out.put(b"null"),
                 Invalid::Named if number.is_nan() => return self.out.put(b"nan"),

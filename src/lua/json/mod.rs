@@ -7,7 +7,7 @@ mod encode;
 
 use std::ffi::CStr;
 
-use super::ffi::{Function, Kind, Lua, own};
+use super::ffi::{Function, Kind, Lua, upvalue_index};
 
 /// Options. They lie in Lua's memory, as what all functions of one table have for their own.
 #[repr(C)]
@@ -88,24 +88,24 @@ pub extern "C-unwind" fn new(lua: Lua) -> i32 {
 /// The options of the function that runs.
 fn options<'l>(lua: Lua) -> &'l mut Options {
     // SAFETY: each function of the table has the options as its first value, and none keeps this.
-    unsafe { &mut *lua.pointer(own(1)).cast_mut().cast() }
+    unsafe { &mut *lua.pointer(upvalue_index(1)).cast_mut().cast() }
 }
 
 /// Fills up the arguments with nil. More than these are an error.
-fn take_arguments(lua: Lua, most: i32) {
-    if lua.top() > most {
-        lua.fail_argument(most + 1, c"found too many arguments");
+fn pad_arguments(lua: Lua, max: i32) {
+    if lua.top() > max {
+        lua.fail_argument(max + 1, c"found too many arguments");
     }
-    lua.set_top(most);
+    lua.set_top(max);
 }
 
 /// Sets a whole number if there is an argument, and puts the number on the stack.
-fn set_number(lua: Lua, index: i32, number: &mut i32, least: i32, most: i32, refusal: &CStr) {
+fn set_number(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, message: &CStr) {
     if lua.kind(index) != Kind::Nil {
         let value = lua.check_integer(index);
         match i32::try_from(value) {
-            Ok(value) if (least..=most).contains(&value) => *number = value,
-            _ => lua.fail_argument(1, refusal),
+            Ok(value) if (min..=max).contains(&value) => *number = value,
+            _ => lua.fail_argument(1, message),
         }
     }
     lua.push_number((*number).into());
@@ -137,7 +137,7 @@ const FROM_ZERO: &CStr = c"expected integer between 0 and 2147483647";
 const FROM_ONE: &CStr = c"expected integer between 1 and 2147483647";
 
 extern "C-unwind" fn encode_sparse_array(lua: Lua) -> i32 {
-    take_arguments(lua, 3);
+    pad_arguments(lua, 3);
     let options = options(lua);
     set_switch(lua, 1, &mut options.sparse_convert);
     set_number(lua, 2, &mut options.sparse_ratio, 0, i32::MAX, FROM_ZERO);
@@ -146,34 +146,34 @@ extern "C-unwind" fn encode_sparse_array(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn encode_max_depth(lua: Lua) -> i32 {
-    take_arguments(lua, 1);
+    pad_arguments(lua, 1);
     let options = options(lua);
     set_number(lua, 1, &mut options.encode_depth, 1, i32::MAX, FROM_ONE);
     1
 }
 
 extern "C-unwind" fn decode_max_depth(lua: Lua) -> i32 {
-    take_arguments(lua, 1);
+    pad_arguments(lua, 1);
     let options = options(lua);
     set_number(lua, 1, &mut options.decode_depth, 1, i32::MAX, FROM_ONE);
     1
 }
 
 extern "C-unwind" fn encode_number_precision(lua: Lua) -> i32 {
-    take_arguments(lua, 1);
-    let refusal = c"expected integer between 1 and 14";
-    set_number(lua, 1, &mut options(lua).precision, 1, 14, refusal);
+    pad_arguments(lua, 1);
+    let message = c"expected integer between 1 and 14";
+    set_number(lua, 1, &mut options(lua).precision, 1, 14, message);
     1
 }
 
 extern "C-unwind" fn encode_keep_buffer(lua: Lua) -> i32 {
-    take_arguments(lua, 1);
+    pad_arguments(lua, 1);
     set_switch(lua, 1, &mut options(lua).keep_buffer);
     1
 }
 
 extern "C-unwind" fn encode_invalid_numbers(lua: Lua) -> i32 {
-    take_arguments(lua, 1);
+    pad_arguments(lua, 1);
     let invalid = &mut options(lua).encode_invalid;
     match lua.kind(1) {
         Kind::Nil => {}
@@ -194,7 +194,7 @@ extern "C-unwind" fn encode_invalid_numbers(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn decode_invalid_numbers(lua: Lua) -> i32 {
-    take_arguments(lua, 1);
+    pad_arguments(lua, 1);
     set_switch(lua, 1, &mut options(lua).decode_invalid);
     1
 }

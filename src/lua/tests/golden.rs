@@ -20,7 +20,7 @@ fn reply(script: &str, protocol: Protocol) -> String {
         &sha1(script.as_bytes()),
         script.as_bytes(),
         &input,
-        &mut Stage::default(),
+        &mut MockServer::default(),
     );
     let mut bytes = Vec::new();
     encode(&reply, protocol, &mut bytes);
@@ -29,7 +29,7 @@ fn reply(script: &str, protocol: Protocol) -> String {
 }
 
 #[test]
-fn scripts_answer_as_in_redis() {
+fn script_replies_match_redis() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lua/tests/golden");
     let update = std::env::var_os("GOLDEN_UPDATE").is_some();
     let mut count = 0;

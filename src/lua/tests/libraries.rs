@@ -8,13 +8,13 @@ fn load(body: &str) -> Result<Library, String> {
 }
 
 fn call(source: &str, function: &str) -> String {
-    let mut stage = Stage::default();
+    let mut server = MockServer::default();
     let reply = call_function(
         "mylib",
         source.as_bytes(),
         function.as_bytes(),
-        &stage.input(),
-        &mut stage,
+        &server.input(),
+        &mut server,
     );
     let mut bytes = Vec::new();
     encode(&reply, Protocol::Resp2, &mut bytes);
@@ -22,7 +22,7 @@ fn call(source: &str, function: &str) -> String {
 }
 
 #[test]
-fn what_a_library_registers() {
+fn load_returns_the_registered_functions() {
     let library = load(
         "redis.register_function('g', function() end)
          redis.register_function{
@@ -58,7 +58,7 @@ fn what_a_library_registers() {
 }
 
 #[test]
-fn first_lines() {
+fn invalid_library_shebangs_are_rejected() {
     let register = "\nredis.register_function('f', function() end)";
     const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and \
                             must be at least one character long";
@@ -90,7 +90,7 @@ fn first_lines() {
 }
 
 #[test]
-fn while_it_loads() {
+fn load_time_errors_match_redis() {
     for (body, expected) in [
         (
             "foo()",
@@ -194,7 +194,7 @@ register('count', function() calls = calls + 1 return calls end)
 register('random', function() return math.random(1, 1) end)";
 
 #[test]
-fn functions_run() {
+fn functions_run_from_the_loaded_library_state() {
     for (function, expected) in [
         (
             "fail",
@@ -233,7 +233,7 @@ fn functions_run() {
 }
 
 #[test]
-fn first_lines_of_scripts() {
+fn script_shebangs_are_parsed_and_validated() {
     let flags = ScriptFlags {
         has_shebang: true,
         ..ScriptFlags::default()
@@ -276,8 +276,8 @@ fn first_lines_of_scripts() {
         let expected = expected.map_err(|text| Error::new(format!("ERR {text}")));
         assert_eq!(check(script.as_bytes(), Version::V2), expected, "{script}");
         if let Err(error) = expected {
-            let mut stage = Stage::default();
-            let reply = run(script, script.as_bytes(), &stage.input(), &mut stage);
+            let mut server = MockServer::default();
+            let reply = run(script, script.as_bytes(), &server.input(), &mut server);
             assert_eq!(reply, error.into());
         }
     }

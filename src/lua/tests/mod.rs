@@ -1,9 +1,9 @@
 //! Scripts, and what they must not do.
 
-mod dangers;
+mod determinism;
 mod golden;
+mod hostile_scripts;
 mod libraries;
-mod replicas;
 
 use sha1::{Digest, Sha1};
 
@@ -13,17 +13,17 @@ use super::*;
 
 /// A server that answers what a test needs, and remembers what it was asked.
 #[derive(Default)]
-pub struct Stage {
-    pub asked: Vec<String>,
+pub struct MockServer {
+    pub calls: Vec<String>,
     pub protocol: Protocol,
     pub limits: Limits,
     pub seed: u64,
     work: u64,
 }
 
-impl Server for Stage {
+impl Server for MockServer {
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static> {
-        self.asked.push(format!("{args:?}"));
+        self.calls.push(format!("{args:?}"));
         let text = |at| String::from_utf8_lossy(args.get(at)).into_owned();
         match args.get(0) {
             b"slow" => {
@@ -31,7 +31,12 @@ impl Server for Stage {
                 Reply::Ok
             }
             b"panic" => panic!("a command that has a bug"),
-            b"eval" => run("nested", b"return 1", &self.input(), &mut Stage::default()),
+            b"eval" => run(
+                "nested",
+                b"return 1",
+                &self.input(),
+                &mut MockServer::default(),
+            ),
             b"echo" => Reply::bulk_owned(args.get(1)),
             // A reply as it would be sent.
             b"raw" => Reply::Raw(text(1).replace("\\r\\n", "\r\n").into_bytes().into()),
@@ -60,11 +65,11 @@ impl Server for Stage {
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
-        self.asked.push(format!("{level} {}", text.escape_ascii()));
+        self.calls.push(format!("{level} {}", text.escape_ascii()));
     }
 }
 
-impl Stage {
+impl MockServer {
     fn input<'i>(&self) -> Input<'i> {
         Input {
             keys: &[b"k1", b"k2"],
@@ -91,9 +96,9 @@ fn sha1(script: &[u8]) -> String {
 
 /// Runs the test `name` of this program in a process of its own, which finds that out from
 /// [`is_child`], and answers what it prints behind `found `.
-fn child_finds(name: &str) -> String {
-    let own = std::env::current_exe().unwrap();
-    let child = std::process::Command::new(own)
+fn run_in_child(name: &str) -> String {
+    let executable = std::env::current_exe().unwrap();
+    let child = std::process::Command::new(executable)
         .args([name, "--nocapture"])
         .env(CHILD, "1")
         .output();
@@ -110,6 +115,6 @@ fn is_child() -> bool {
 
 /// What a script answers, line ends as `|`.
 pub fn eval(script: &str) -> String {
-    let reply = Stage::default().eval(script.as_bytes());
+    let reply = MockServer::default().eval(script.as_bytes());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")
 }

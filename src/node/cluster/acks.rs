@@ -22,18 +22,18 @@ use futures::channel::oneshot;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::limits::{
-    COPIES_ASKED_MAX, COPIES_HELD_MS, FORWARD_AGAIN_MS, SYNC_AGAIN_MS, WAIT_ROUND_MS,
+    ACK_LONG_POLL_MS, ACK_REQUEST_ENTRIES_MAX, FORWARD_RETRY_MS, SYNC_RETRY_MS, WAIT_ROUND_MS,
 };
 use crate::log::Log;
-use crate::node::raft_status::{Authority, RaftStatus};
-use crate::raft::{Group, MemberCopy, Transport};
+use crate::node::raft_status::{RaftRole, RaftStatus};
+use crate::raft::{Group, MemberProgress, Transport};
 use crate::rt::{self, net};
 
 use super::rpc;
 
 /// How many copies there are to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
+pub enum AckRequirement {
     /// Every voter has it on disk.
     AllVoters,
     /// So many members beside the leader have it.
@@ -42,14 +42,14 @@ pub enum Need {
 
 /// What is waited for: copies of everything up to an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Want {
+pub struct AckTarget {
     pub index: u64,
-    pub need: Need,
+    pub required: AckRequirement,
 }
 
 /// What `WAIT` or `WAITAOF` wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Awaited {
+pub struct ReplicaWait {
     /// The connection's last write.
     pub index: u64,
     /// So many other nodes are to have it.
@@ -57,17 +57,17 @@ pub struct Awaited {
     /// `WAITAOF`: on their disks, and on this node's.
     pub on_disk: bool,
     /// The timeout, on the steady clock.
-    pub until_ms: u64,
+    pub deadline_ms: u64,
     /// So many were found to have it so far.
-    pub found: usize,
+    pub acked: usize,
     /// The cluster followed no source when the wait began. If it begins to, the wait ends.
-    pub began_on_primary: bool,
+    pub started_on_primary: bool,
 }
 
 /// What was found in the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Found {
-    pub is_enough: bool,
+pub struct AckOutcome {
+    pub is_satisfied: bool,
     /// Members beside the leader that have it.
     pub others: usize,
     /// The group whose leader said so.
@@ -76,19 +76,19 @@ pub struct Found {
 
 /// What the leader knows.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct ReplicationProgress {
     /// On its own disk.
     synced: u64,
     /// Of every other member: whether it has a vote, and the last entry that it has.
     others: Vec<(bool, Option<u64>)>,
 }
 
-struct Wait {
-    want: Want,
+struct AckWaiter {
+    target: AckTarget,
     /// The most that were known to have it: what is known last may be nothing.
     others: usize,
     deadline: Instant,
-    found: oneshot::Sender<Found>,
+    sender: oneshot::Sender<AckOutcome>,
 }
 
 /// Tracks waiters for acknowledgements, on the Raft core.
@@ -96,19 +96,19 @@ pub struct Acks {
     group: Group,
     log: Rc<dyn Log>,
     transport: Option<Transport>,
-    waits: RefCell<Vec<Wait>>,
-    is_looking: Cell<bool>,
+    waiters: RefCell<Vec<AckWaiter>>,
+    is_polling: Cell<bool>,
     /// On a leader: a voter does not answer.
     voters_missing: Cell<bool>,
     /// The term that this node leads in, and since when it was seen to.
-    leads_since: Cell<Option<(u64, Instant)>>,
+    leader_since: Cell<Option<(u64, Instant)>>,
 }
 
 /// A voter that has not answered for so long cannot be reached.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const VOTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How late an answer of the leader may be: it has other things to do.
-const ANSWERS_LATE: Duration = Duration::from_millis(200);
+const RESPONSE_GRACE: Duration = Duration::from_millis(200);
 
 impl Acks {
     pub fn new(group: Group, log: Rc<dyn Log>, transport: Option<Transport>) -> Acks {
@@ -116,31 +116,31 @@ impl Acks {
             group,
             log,
             transport,
-            waits: RefCell::default(),
-            is_looking: Cell::new(false),
+            waiters: RefCell::default(),
+            is_polling: Cell::new(false),
             voters_missing: Cell::new(false),
-            leads_since: Cell::new(None),
+            leader_since: Cell::new(None),
         }
     }
 
     /// Looks which voters answer. About ten times a second.
-    pub fn look_at_voters(&self, standing: RaftStatus) {
-        let leads = matches!(standing.authority, Authority::Leader { .. });
+    pub fn check_voters(&self, raft_status: RaftStatus) {
+        let is_leader = matches!(raft_status.role, RaftRole::Leader { .. });
         let now = Instant::now();
-        let before = self.leads_since.get();
+        let before = self.leader_since.get();
         let since = match before {
-            _ if !leads => None,
-            Some((term, since)) if term == standing.term => Some((term, since)),
-            _ => Some((standing.term, now)),
+            _ if !is_leader => None,
+            Some((term, since)) if term == raft_status.term => Some((term, since)),
+            _ => Some((raft_status.term, now)),
         };
-        self.leads_since.set(since);
+        self.leader_since.set(since);
         let missing = since.is_some_and(|(_, since)| {
-            let copies = self.group.copies().unwrap_or_default();
-            let mut voters = copies
+            let members = self.group.progress().unwrap_or_default();
+            let mut voters = members
                 .iter()
-                .filter(|copy| copy.is_voter && !copy.is_witness);
+                .filter(|member| member.is_voter && !member.is_witness);
             // Whoever never answered counts from when this node began to lead.
-            voters.any(|copy| now - copy.answered.unwrap_or(since).min(now) > ANSWERS_WITHIN)
+            voters.any(|member| now - member.last_acked.unwrap_or(since).min(now) > VOTER_TIMEOUT)
         });
         self.voters_missing.set(missing);
     }
@@ -151,18 +151,18 @@ impl Acks {
     }
 
     /// Waits until what is wanted is there, or for so long.
-    pub async fn wait(self: &Rc<Self>, want: Want, patience: Duration) -> Found {
-        let (found, is_found) = oneshot::channel();
-        self.waits.borrow_mut().push(Wait {
-            want,
+    pub async fn wait(self: &Rc<Self>, target: AckTarget, timeout: Duration) -> AckOutcome {
+        let (sender, receiver) = oneshot::channel();
+        self.waiters.borrow_mut().push(AckWaiter {
+            target,
             others: 0,
-            deadline: Instant::now() + patience,
-            found,
+            deadline: Instant::now() + timeout,
+            sender,
         });
-        if !self.is_looking.replace(true) {
-            rt::spawn(self.clone().look());
+        if !self.is_polling.replace(true) {
+            rt::spawn(self.clone().poll_progress());
         }
-        is_found.await.unwrap_or_default()
+        receiver.await.unwrap_or_default()
     }
 
     /// How many other nodes have what WAIT or WAITAOF ask for, once they are enough or after about
@@ -170,20 +170,20 @@ impl Acks {
     ///
     /// # Errors
     /// Where this node's own log was to be synced and could not be.
-    pub async fn awaited(
+    pub async fn wait_for_replicas(
         self: &Rc<Self>,
-        awaited: Awaited,
-        patience: Duration,
+        wait: ReplicaWait,
+        timeout: Duration,
     ) -> io::Result<usize> {
-        if !awaited.on_disk {
-            let want = Want {
-                index: awaited.index,
-                need: Need::Others(awaited.replicas),
+        if !wait.on_disk {
+            let target = AckTarget {
+                index: wait.index,
+                required: AckRequirement::Others(wait.replicas),
             };
-            return Ok(self.wait(want, patience).await.others);
+            return Ok(self.wait(target, timeout).await.others);
         }
-        self.sync_local(awaited.index).await?;
-        Ok(self.synced_elsewhere(&awaited, patience).await)
+        self.sync_local(wait.index).await?;
+        Ok(self.sync_peers(&wait, timeout).await)
     }
 
     /// Makes this node's log durable up to `index`, which is applied here.
@@ -198,15 +198,15 @@ impl Acks {
     }
 
     /// Has other nodes sync their logs.
-    async fn synced_elsewhere(&self, awaited: &Awaited, patience: Duration) -> usize {
-        let wanted = usize::from(awaited.replicas);
+    async fn sync_peers(&self, wait: &ReplicaWait, timeout: Duration) -> usize {
+        let wanted = usize::from(wait.replicas);
         if wanted == 0 {
             return 0;
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut request = BytesMut::new();
         request.put_u8(rpc::SYNC_UP_TO);
-        request.put_u64_le(awaited.index);
+        request.put_u64_le(wait.index);
         let request = request.freeze();
         let state = self.group.state();
         let others = state.members.iter().map(|one| &one.member);
@@ -219,15 +219,15 @@ impl Acks {
             .collect();
         let mut synced = 0;
         while synced < wanted {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match net::within(left, calls.next()).await {
-                Some(Some(answer)) => {
-                    let is_done = answer.is_ok_and(|answer| rpc::done(&answer).is_some());
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match net::with_timeout(remaining, calls.next()).await {
+                Some(Some(response)) => {
+                    let is_done = response.is_ok_and(|response| rpc::parse_ok(&response).is_some());
                     synced += usize::from(is_done);
                 }
                 // All have answered: they are asked again a little later.
                 Some(None) => {
-                    rt::sleep(left.min(Duration::from_millis(SYNC_AGAIN_MS))).await;
+                    rt::sleep(remaining.min(Duration::from_millis(SYNC_RETRY_MS))).await;
                     break;
                 }
                 None => break,
@@ -242,165 +242,175 @@ impl Acks {
             .get(1..)
             .and_then(|mut rest| rest.try_get_u64_le().ok());
         let Some(index) = index else {
-            return rpc::text("truncated request");
+            return rpc::error("truncated request");
         };
         let deadline = Instant::now() + Duration::from_millis(WAIT_ROUND_MS);
-        if let Err(why) = self.group.wait_applied(index, deadline).await {
-            return rpc::text(&why.to_string());
+        if let Err(reason) = self.group.wait_applied(index, deadline).await {
+            return rpc::error(&reason.to_string());
         }
         if let Err(error) = self.sync_local(index).await {
-            return rpc::text(&error.to_string());
+            return rpc::error(&error.to_string());
         }
         rpc::ok()
     }
 
     /// Looks for copies as long as somebody waits for some.
-    async fn look(self: Rc<Self>) {
+    async fn poll_progress(self: Rc<Self>) {
         while let Some(deadline) = self.first_deadline() {
-            let held = Instant::now() + Duration::from_millis(COPIES_HELD_MS);
-            let deadline = deadline.min(held);
+            let hold = Instant::now() + Duration::from_millis(ACK_LONG_POLL_MS);
+            let deadline = deadline.min(hold);
             let group = self.group.leader_group();
-            let known = if self.group.is_leader() {
-                self.known_once(deadline, || self.wants()).await
+            let progress = if self.group.is_leader() {
+                self.wait_for_progress(deadline, || self.targets()).await
             } else {
-                self.ask(deadline).await
+                self.query_leader(deadline).await
             };
-            let is_known = known.is_some();
-            self.settle(&known.unwrap_or_default(), group);
+            let is_known = progress.is_some();
+            self.complete_waiters(&progress.unwrap_or_default(), group);
             if !is_known {
-                rt::sleep(Duration::from_millis(FORWARD_AGAIN_MS)).await;
+                rt::sleep(Duration::from_millis(FORWARD_RETRY_MS)).await;
             }
         }
-        self.is_looking.set(false);
+        self.is_polling.set(false);
     }
 
     fn first_deadline(&self) -> Option<Instant> {
-        self.waits.borrow().iter().map(|wait| wait.deadline).min()
+        self.waiters.borrow().iter().map(|wait| wait.deadline).min()
     }
 
-    fn wants(&self) -> Vec<Want> {
-        self.waits.borrow().iter().map(|wait| wait.want).collect()
+    fn targets(&self) -> Vec<AckTarget> {
+        self.waiters
+            .borrow()
+            .iter()
+            .map(|wait| wait.target)
+            .collect()
     }
 
     /// Tells those who wait for what is there, and those who waited long enough.
-    fn settle(&self, known: &Known, group: u16) {
+    fn complete_waiters(&self, progress: &ReplicationProgress, group: u16) {
         let now = Instant::now();
-        let mut waits = self.waits.borrow_mut();
-        for mut wait in std::mem::take(&mut *waits) {
-            let mut found = known.find(wait.want);
-            wait.others = wait.others.max(found.others);
-            (found.others, found.group) = (wait.others, group);
-            if found.is_enough || wait.deadline <= now {
+        let mut waiters = self.waiters.borrow_mut();
+        for mut wait in std::mem::take(&mut *waiters) {
+            let mut outcome = progress.evaluate(wait.target);
+            wait.others = wait.others.max(outcome.others);
+            (outcome.others, outcome.group) = (wait.others, group);
+            if outcome.is_satisfied || wait.deadline <= now {
                 // Who asked may be gone.
-                let _ = wait.found.send(found);
+                let _ = wait.sender.send(outcome);
             } else {
-                waits.push(wait);
+                waiters.push(wait);
             }
         }
     }
 
-    /// What this node knows as the leader, once one of `wants` is there or at `deadline`.
-    async fn known_once(&self, deadline: Instant, wants: impl Fn() -> Vec<Want>) -> Option<Known> {
-        let known = |copies: &[MemberCopy]| Known {
+    /// What this node knows as the leader, once one of `targets` is there or at `deadline`.
+    async fn wait_for_progress(
+        &self,
+        deadline: Instant,
+        targets: impl Fn() -> Vec<AckTarget>,
+    ) -> Option<ReplicationProgress> {
+        let progress = |members: &[MemberProgress]| ReplicationProgress {
             synced: self.log.synced(),
-            others: copies
+            others: members
                 .iter()
-                .filter(|copy| !copy.is_witness)
-                .map(|copy| (copy.is_voter, copy.matched_index))
+                .filter(|member| !member.is_witness)
+                .map(|member| (member.is_voter, member.matched_index))
                 .collect(),
         };
-        let enough = |copies: &[MemberCopy]| {
-            let known = known(copies);
-            wants().into_iter().any(|want| known.find(want).is_enough)
+        let enough = |members: &[MemberProgress]| {
+            let progress = progress(members);
+            targets()
+                .into_iter()
+                .any(|target| progress.evaluate(target).is_satisfied)
         };
-        let copies = self.group.copies_once(deadline, enough).await.ok()?;
-        Some(known(&copies))
+        let members = self.group.wait_for_progress(deadline, enough).await.ok()?;
+        Some(progress(&members))
     }
 
     /// Asks the leader.
-    async fn ask(&self, deadline: Instant) -> Option<Known> {
+    async fn query_leader(&self, deadline: Instant) -> Option<ReplicationProgress> {
         let leader = self.group.leader()?.address.parse().ok()?;
-        let held = deadline.saturating_duration_since(Instant::now());
+        let hold = deadline.saturating_duration_since(Instant::now());
         let mut request = BytesMut::new();
-        request.put_u8(rpc::COPIES);
-        request.put_u16_le(held.as_millis() as u16);
-        for want in self.wants().into_iter().take(COPIES_ASKED_MAX) {
-            request.put_u64_le(want.index);
-            request.put_u8(match want.need {
-                Need::AllVoters => u8::MAX,
-                Need::Others(count) => count,
+        request.put_u8(rpc::ACKS);
+        request.put_u16_le(hold.as_millis() as u16);
+        for target in self.targets().into_iter().take(ACK_REQUEST_ENTRIES_MAX) {
+            request.put_u64_le(target.index);
+            request.put_u8(match target.required {
+                AckRequirement::AllVoters => u8::MAX,
+                AckRequirement::Others(count) => count,
             });
         }
         let call = self.transport.as_ref()?.call(&leader, request.freeze());
-        let answer = net::within(held + ANSWERS_LATE, call).await?;
-        Known::read(rpc::done(&answer.ok()?)?)
+        let response = net::with_timeout(hold + RESPONSE_GRACE, call).await?;
+        ReplicationProgress::decode(rpc::parse_ok(&response.ok()?)?)
     }
 
     /// Answers a call of another node.
-    pub async fn answer(self: Rc<Self>, mut request: Bytes) -> Bytes {
-        let mut read = || -> Option<(u64, Vec<Want>)> {
+    pub async fn handle_query(self: Rc<Self>, mut request: Bytes) -> Bytes {
+        let mut read = || -> Option<(u64, Vec<AckTarget>)> {
             request.advance(1);
-            let held_ms = request.try_get_u16_le().ok()?;
-            let mut wants = Vec::new();
-            while request.has_remaining() && wants.len() < COPIES_ASKED_MAX {
+            let hold_ms = request.try_get_u16_le().ok()?;
+            let mut targets = Vec::new();
+            while request.has_remaining() && targets.len() < ACK_REQUEST_ENTRIES_MAX {
                 let index = request.try_get_u64_le().ok()?;
-                let need = match request.try_get_u8().ok()? {
-                    u8::MAX => Need::AllVoters,
-                    count => Need::Others(count),
+                let required = match request.try_get_u8().ok()? {
+                    u8::MAX => AckRequirement::AllVoters,
+                    count => AckRequirement::Others(count),
                 };
-                wants.push(Want { index, need });
+                targets.push(AckTarget { index, required });
             }
-            Some((u64::from(held_ms).min(COPIES_HELD_MS), wants))
+            Some((u64::from(hold_ms).min(ACK_LONG_POLL_MS), targets))
         };
-        let Some((held_ms, wants)) = read() else {
-            return rpc::text("truncated request");
+        let Some((hold_ms, targets)) = read() else {
+            return rpc::error("truncated request");
         };
-        let deadline = Instant::now() + Duration::from_millis(held_ms);
-        match self.known_once(deadline, || wants.clone()).await {
-            Some(known) => known.written(),
+        let deadline = Instant::now() + Duration::from_millis(hold_ms);
+        match self.wait_for_progress(deadline, || targets.clone()).await {
+            Some(progress) => progress.encode(),
             None => rpc::not_leader(None),
         }
     }
 }
 
-impl Known {
-    fn find(&self, want: Want) -> Found {
-        let has = |matched: &Option<u64>| *matched >= Some(want.index);
+impl ReplicationProgress {
+    fn evaluate(&self, target: AckTarget) -> AckOutcome {
+        let has = |matched: &Option<u64>| *matched >= Some(target.index);
         let others = self.others.iter().filter(|(_, matched)| has(matched));
         let others = others.count();
-        let is_enough = match want.need {
-            Need::Others(count) => others >= usize::from(count),
-            Need::AllVoters => {
+        let is_satisfied = match target.required {
+            AckRequirement::Others(count) => others >= usize::from(count),
+            AckRequirement::AllVoters => {
                 let mut voters = self.others.iter().filter(|(is_voter, _)| *is_voter);
-                self.synced >= want.index && voters.all(|(_, matched)| has(matched))
+                self.synced >= target.index && voters.all(|(_, matched)| has(matched))
             }
         };
-        Found {
-            is_enough,
+        AckOutcome {
+            is_satisfied,
             others,
-            ..Found::default()
+            ..AckOutcome::default()
         }
     }
 
-    fn written(&self) -> Bytes {
-        let mut answer = BytesMut::from(&rpc::ok()[..]);
-        answer.put_u64_le(self.synced);
+    fn encode(&self) -> Bytes {
+        let mut response = BytesMut::from(&rpc::ok()[..]);
+        response.put_u64_le(self.synced);
         for (is_voter, matched) in &self.others {
-            answer.put_u8(u8::from(*is_voter) | u8::from(matched.is_some()) << 1);
-            answer.put_u64_le(matched.unwrap_or(0));
+            response.put_u8(u8::from(*is_voter) | u8::from(matched.is_some()) << 1);
+            response.put_u64_le(matched.unwrap_or(0));
         }
-        answer.freeze()
+        response.freeze()
     }
 
-    fn read(mut answer: &[u8]) -> Option<Known> {
-        let synced = answer.try_get_u64_le().ok()?;
+    fn decode(mut response: &[u8]) -> Option<ReplicationProgress> {
+        let synced = response.try_get_u64_le().ok()?;
         let mut others = Vec::new();
-        while !answer.is_empty() {
-            let flags = answer.try_get_u8().ok()?;
-            let matched = answer.try_get_u64_le().ok()?;
+        while !response.is_empty() {
+            let flags = response.try_get_u8().ok()?;
+            let matched = response.try_get_u64_le().ok()?;
             others.push((flags & 1 != 0, (flags & 2 != 0).then_some(matched)));
         }
-        Some(Known { synced, others })
+        Some(ReplicationProgress { synced, others })
     }
 }
 
@@ -409,32 +419,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_enough() {
-        let known = Known {
+    fn progress_satisfies_only_targets_with_enough_acks() {
+        let progress = ReplicationProgress {
             synced: 7,
             others: vec![(true, Some(9)), (true, Some(7)), (false, None)],
         };
-        let read = Known::read(rpc::done(&known.written()).unwrap());
-        assert_eq!(read.as_ref(), Some(&known));
-        let find = |index, need| known.find(Want { index, need });
-        for (index, need, is_enough, others) in [
-            (7, Need::AllVoters, true, 2),
-            (8, Need::AllVoters, false, 1),
-            (8, Need::Others(1), true, 1),
-            (9, Need::Others(2), false, 1),
-            (0, Need::Others(3), false, 2),
+        let read = ReplicationProgress::decode(rpc::parse_ok(&progress.encode()).unwrap());
+        assert_eq!(read.as_ref(), Some(&progress));
+        let find = |index, required| progress.evaluate(AckTarget { index, required });
+        for (index, required, is_satisfied, others) in [
+            (7, AckRequirement::AllVoters, true, 2),
+            (8, AckRequirement::AllVoters, false, 1),
+            (8, AckRequirement::Others(1), true, 1),
+            (9, AckRequirement::Others(2), false, 1),
+            (0, AckRequirement::Others(3), false, 2),
         ] {
-            let found = find(index, need);
-            assert_eq!((found.is_enough, found.others), (is_enough, others));
+            let found = find(index, required);
+            assert_eq!((found.is_satisfied, found.others), (is_satisfied, others));
         }
         // A leader that has not synced it, and one that knows of nobody.
-        let behind = Known { synced: 6, ..known };
-        let want = Want {
-            index: 7,
-            need: Need::AllVoters,
+        let unsynced = ReplicationProgress {
+            synced: 6,
+            ..progress
         };
-        assert!(!behind.find(want).is_enough);
-        assert!(!Known::default().find(want).is_enough);
-        assert_eq!(Known::read(&[0; 12]), None);
+        let target = AckTarget {
+            index: 7,
+            required: AckRequirement::AllVoters,
+        };
+        assert!(!unsynced.evaluate(target).is_satisfied);
+        assert!(!ReplicationProgress::default().evaluate(target).is_satisfied);
+        assert_eq!(ReplicationProgress::decode(&[0; 12]), None);
     }
 }

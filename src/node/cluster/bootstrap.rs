@@ -24,19 +24,19 @@ use crate::log::meta::Meta;
 use crate::raft::Member;
 
 use super::membership::Cluster;
-use super::membership_rpc::{candidacy, candidate};
+use super::membership_rpc::{decode_join_request, encode_join_request};
 use super::rpc;
 
 pub const PROMISE: u8 = 42;
 
 /// Key in the meta store.
-const FOUNDER: &str = "founder";
+const PROMISE_KEY: &str = "founder";
 
 /// Whom a node has promised itself to that enters a cluster which has begun: no founder.
-const JOINS: u64 = u64::MAX;
+const JOINING: u64 = u64::MAX;
 
 /// A node that has the lowest id and does nothing is waited for so many tries; then the next one is the founder.
-const TRIES_PER_RANK: u32 = 15;
+const ATTEMPTS_PER_RANK: u32 = 15;
 
 /// This node's persisted bootstrap vote.
 pub struct Promise {
@@ -46,55 +46,55 @@ pub struct Promise {
     /// It is being changed on disk: nobody is told of it meanwhile.
     is_changing: Cell<bool>,
     /// How often a founder was told that it is promised to him.
-    told: Cell<u64>,
+    grants: Cell<u64>,
 }
 
 impl Promise {
     /// # Errors
     /// What the disk has is no id.
-    pub fn of(meta: Rc<Meta>) -> Result<Promise, Fatal> {
-        let kept = meta.get(FOUNDER).unwrap_or(vec![0; 8]);
-        let to = kept
+    pub fn load(meta: Rc<Meta>) -> Result<Promise, Fatal> {
+        let stored = meta.get(PROMISE_KEY).unwrap_or(vec![0; 8]);
+        let to = stored
             .try_into()
             .map(u64::from_le_bytes)
             .map_err(|_| Fatal::Corrupt {
-                what: format!("invalid id in the meta store row `{FOUNDER}`"),
+                what: format!("invalid id in the meta store row `{PROMISE_KEY}`"),
             })?;
         Ok(Promise {
             meta,
             to: Cell::new(to),
             is_changing: Cell::new(false),
-            told: Cell::new(0),
+            grants: Cell::new(0),
         })
     }
 
     /// Promises this node to `to`, unless it was promised elsewhere meanwhile, or told somebody that it is his
-    /// since `told`. Answers whether it is so now.
-    async fn change(&self, from: u64, to: u64, told: u64) -> bool {
-        if self.is_changing.get() || self.to.get() != from || self.told.get() != told {
+    /// since `grants`. Answers whether it is so now.
+    async fn change(&self, from: u64, to: u64, grants: u64) -> bool {
+        if self.is_changing.get() || self.to.get() != from || self.grants.get() != grants {
             return false;
         }
         self.is_changing.set(true);
-        let kept = self.meta.put(FOUNDER, to.to_le_bytes().to_vec()).await;
-        match &kept {
+        let stored = self.meta.put(PROMISE_KEY, to.to_le_bytes().to_vec()).await;
+        match &stored {
             Ok(()) => self.to.set(to),
             Err(error) => tracing::warn!("cannot persist bootstrap vote: {error}"),
         }
         self.is_changing.set(false);
-        kept.is_ok()
+        stored.is_ok()
     }
 
     /// What a founder is told who asks for a promise; 0: nobody asks.
-    async fn asked(&self, founder: u64, is_member: bool) -> u64 {
-        if founder != 0 && !is_member && self.to.get() == 0 {
-            self.change(0, founder, self.told.get()).await;
+    async fn handle_request(&self, candidate_id: u64, is_member: bool) -> u64 {
+        if candidate_id != 0 && !is_member && self.to.get() == 0 {
+            self.change(0, candidate_id, self.grants.get()).await;
         }
         if self.is_changing.get() {
             return 0;
         }
         let to = self.to.get();
-        if founder != 0 && to == founder {
-            self.told.update(|told| told + 1);
+        if candidate_id != 0 && to == candidate_id {
+            self.grants.update(|grants| grants + 1);
         }
         to
     }
@@ -102,19 +102,19 @@ impl Promise {
 
 /// What another node says of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Other {
+struct PromiseResponse {
     node: Member,
     is_member: bool,
     /// 0: nobody.
     promised: u64,
 }
 
-impl Other {
-    fn read(answer: &[u8]) -> Option<Other> {
-        let (is_member, rest) = rpc::done(answer)?.split_first()?;
+impl PromiseResponse {
+    fn decode(response: &[u8]) -> Option<PromiseResponse> {
+        let (is_member, rest) = rpc::parse_ok(response)?.split_first()?;
         let (promised, node) = rest.split_first_chunk::<8>()?;
-        Some(Other {
-            node: candidate(node)?.0,
+        Some(PromiseResponse {
+            node: decode_join_request(node)?.0,
             is_member: *is_member != 0,
             promised: u64::from_le_bytes(*promised),
         })
@@ -130,52 +130,65 @@ enum Step {
     /// Is promised to nobody any more.
     Release,
     /// Begins a cluster with these.
-    Begin(Vec<Other>),
+    Bootstrap(Vec<PromiseResponse>),
     /// Asks these for a place in theirs.
-    Join(Vec<Other>),
+    Join(Vec<PromiseResponse>),
 }
 
-/// The next step of node `own`, which was promised to `promised` when it began to ask, and has asked `tries` times.
-fn next(own: u64, promised: u64, others: &[Other], expected: usize, tries: u32) -> Step {
-    let members: Vec<Other> = others.iter().filter(|one| one.is_member).cloned().collect();
-    if promised == JOINS {
+/// The next step of node `local_id`, which was promised to `promised` when it began to ask, and has asked `attempts` times.
+fn next_step(
+    local_id: u64,
+    promised: u64,
+    peers: &[PromiseResponse],
+    expected: usize,
+    attempts: u32,
+) -> Step {
+    let members: Vec<PromiseResponse> = peers
+        .iter()
+        .filter(|peer| peer.is_member)
+        .cloned()
+        .collect();
+    if promised == JOINING {
         return match members.is_empty() {
             true => Step::Wait,
             false => Step::Join(members),
         };
     }
-    if promised != 0 && promised != own {
+    if promised != 0 && promised != local_id {
         // What its founder does decides.
-        let founder = others.iter().find(|one| one.node.id == promised);
-        return match founder {
-            Some(founder) if founder.is_member => Step::Join(vec![founder.clone()]),
-            Some(founder) if founder.promised != founder.node.id => Step::Release,
+        let chosen = peers.iter().find(|peer| peer.node.id == promised);
+        return match chosen {
+            Some(chosen) if chosen.is_member => Step::Join(vec![chosen.clone()]),
+            Some(chosen) if chosen.promised != chosen.node.id => Step::Release,
             _ => Step::Wait,
         };
     }
-    if promised == own {
-        let others = others.iter();
-        let rivals = others
+    if promised == local_id {
+        let peers = peers.iter();
+        let rivals = peers
             .clone()
-            .any(|one| one.promised != 0 && one.promised < own);
+            .any(|peer| peer.promised != 0 && peer.promised < local_id);
         if !members.is_empty() || rivals {
             return Step::Release;
         }
-        let mut promised: Vec<Other> = others.filter(|one| one.promised == own).cloned().collect();
-        promised.sort_by_key(|one| one.node.id);
+        let mut promised: Vec<PromiseResponse> = peers
+            .filter(|peer| peer.promised == local_id)
+            .cloned()
+            .collect();
+        promised.sort_by_key(|peer| peer.node.id);
         promised.truncate(expected - 1);
         return match promised.len() + 1 >= expected {
-            true => Step::Begin(promised),
+            true => Step::Bootstrap(promised),
             false => Step::Wait,
         };
     }
     if !members.is_empty() {
         return Step::Join(members);
     }
-    let rank = others.iter().filter(|one| one.node.id < own).count() as u32;
-    let is_next = tries >= rank * TRIES_PER_RANK;
-    let is_there = others.iter().any(|one| one.promised == one.node.id);
-    match others.len() + 1 >= expected && is_next && !is_there {
+    let rank = peers.iter().filter(|peer| peer.node.id < local_id).count() as u32;
+    let is_next = attempts >= rank * ATTEMPTS_PER_RANK;
+    let has_candidate = peers.iter().any(|peer| peer.promised == peer.node.id);
+    match peers.len() + 1 >= expected && is_next && !has_candidate {
         true => Step::Promise,
         false => Step::Wait,
     }
@@ -183,69 +196,80 @@ fn next(own: u64, promised: u64, others: &[Other], expected: usize, tries: u32) 
 
 impl Cluster {
     /// The answer to [`PROMISE`].
-    pub(super) async fn promise(&self, founder: u64) -> Bytes {
+    pub(super) async fn promise(&self, candidate_id: u64) -> Bytes {
         let is_member = || !self.rpc.group.state().members.is_empty();
-        let promised = self.promise.asked(founder, is_member()).await;
-        let mut answer = BytesMut::from(&rpc::ok()[..]);
-        answer.put_u8(is_member().into());
-        answer.put_u64_le(promised);
-        answer.put_slice(&candidacy(&self.own, self.is_new, self.preference));
-        answer.freeze()
+        let promised = self.promise.handle_request(candidate_id, is_member()).await;
+        let mut response = BytesMut::from(&rpc::ok()[..]);
+        response.put_u8(is_member().into());
+        response.put_u64_le(promised);
+        response.put_slice(&encode_join_request(
+            &self.local,
+            self.is_new,
+            self.join_options,
+        ));
+        response.freeze()
     }
 
     /// Begins a cluster with the nodes that were found, or asks for a place in the one that there is. Answers
     /// whether it was taken in.
-    pub(super) async fn begin_among_found(&self, expected: usize, tries: u32) -> bool {
-        let found = self
+    pub(super) async fn bootstrap_or_join(&self, expected: usize, attempts: u32) -> bool {
+        let discovered = self
             .finder
             .as_ref()
             .map_or(Vec::new(), |finder| finder.addresses());
         if !self.rpc.group.state().members.is_empty() {
             if self.rpc.group.leader().is_none() {
-                self.look_for_members(&found).await;
+                self.find_moved_members(&discovered).await;
             }
-            return self.ask_for_a_place(&found).await;
+            return self.request_join(&discovered).await;
         }
-        let (promised, told) = (self.promise.to.get(), self.promise.told.get());
+        let (promised, grants) = (self.promise.to.get(), self.promise.grants.get());
         let mut request = BytesMut::from(&[PROMISE][..]);
-        request.put_u64_le(if promised == self.own.id { promised } else { 0 });
+        request.put_u64_le(if promised == self.local.id {
+            promised
+        } else {
+            0
+        });
         let request = request.freeze();
-        let found = found.iter().filter(|address| **address != self.address);
-        let answers = join_all(found.map(|address| self.ask(address, request.clone()))).await;
-        let mut others: Vec<Other> = answers
+        let discovered = discovered
+            .iter()
+            .filter(|address| **address != self.address);
+        let responses =
+            join_all(discovered.map(|address| self.call_peer(address, request.clone()))).await;
+        let mut peers: Vec<PromiseResponse> = responses
             .iter()
             .flatten()
-            .filter_map(|one| Other::read(one))
+            .filter_map(|peer| PromiseResponse::decode(peer))
             .collect();
         // One node may have several addresses, and this one may be among them.
-        others.sort_by_key(|one| one.node.id);
-        others.dedup_by_key(|one| one.node.id);
-        others.retain(|one| one.node.id != self.own.id);
-        let own = self.own.id;
-        match next(own, promised, &others, expected, tries) {
+        peers.sort_by_key(|peer| peer.node.id);
+        peers.dedup_by_key(|peer| peer.node.id);
+        peers.retain(|peer| peer.node.id != self.local.id);
+        let local_id = self.local.id;
+        match next_step(local_id, promised, &peers, expected, attempts) {
             Step::Wait => {}
             // It has no data to begin with: the next one in turn does it.
-            Step::Promise if self.own.is_witness => {}
+            Step::Promise if self.local.is_witness => {}
             Step::Promise => {
-                self.promise.change(0, own, told).await;
+                self.promise.change(0, local_id, grants).await;
             }
             Step::Release => {
-                self.promise.change(promised, 0, told).await;
+                self.promise.change(promised, 0, grants).await;
             }
-            Step::Begin(others) => {
-                let others = others.into_iter().map(|one| one.node);
-                let voters: Vec<Member> = others.chain([self.own.clone()]).collect();
-                if let Err(error) = self.begin_cluster(&voters).await {
+            Step::Bootstrap(peers) => {
+                let peers = peers.into_iter().map(|peer| peer.node);
+                let voters: Vec<Member> = peers.chain([self.local.clone()]).collect();
+                if let Err(error) = self.bootstrap(&voters).await {
                     tracing::warn!("{error}");
                 }
             }
             // Nobody else may count on it from here on.
-            Step::Join(_) if promised == 0 && !self.promise.change(0, JOINS, told).await => {}
+            Step::Join(_) if promised == 0 && !self.promise.change(0, JOINING, grants).await => {}
             Step::Join(members) => {
                 let addresses = members
                     .iter()
-                    .filter_map(|one| one.node.address.parse().ok());
-                return self.ask_for_a_place(&addresses.collect::<Vec<_>>()).await;
+                    .filter_map(|peer| peer.node.address.parse().ok());
+                return self.request_join(&addresses.collect::<Vec<_>>()).await;
             }
         }
         false
@@ -253,15 +277,18 @@ impl Cluster {
 
     /// Finds out which members live elsewhere now. Where most of them have moved at once, they have no leader who
     /// could tell the others.
-    async fn look_for_members(&self, found: &[NodeAddress]) {
-        let told = join_all(found.iter().map(|address| self.who_is_at(address))).await;
+    async fn find_moved_members(&self, discovered: &[NodeAddress]) {
+        let identity = join_all(discovered.iter().map(|address| self.identify(address))).await;
         let members = self.rpc.group.state().members;
-        let moved = found.iter().zip(told).filter_map(|(address, told)| {
-            let id = told?.node_id;
-            let member = members.iter().find(|one| one.member.id == id)?;
-            let known: NodeAddress = member.member.address.parse().ok()?;
-            Some(((id, known), address.clone()))
-        });
+        let moved = discovered
+            .iter()
+            .zip(identity)
+            .filter_map(|(address, identity)| {
+                let id = identity?.node_id;
+                let member = members.iter().find(|peer| peer.member.id == id)?;
+                let known: NodeAddress = member.member.address.parse().ok()?;
+                Some(((id, known), address.clone()))
+            });
         self.rpc.transport.set_moved(moved.collect());
     }
 }

@@ -6,13 +6,13 @@ use super::*;
 #[derive(Clone, Default)]
 struct Node {
     promised: u64,
-    told: u64,
+    grants: u64,
     /// Whose cluster it is in.
     member_of: u64,
     tries: u32,
     /// Of the round under way: whom it was promised to and what it had told when that began, whom it asks still,
     /// and what was answered.
-    round: Option<(u64, u64, Vec<usize>, Vec<Other>)>,
+    round: Option<(u64, u64, Vec<usize>, Vec<PromiseResponse>)>,
 }
 
 struct World {
@@ -20,16 +20,16 @@ struct World {
     expected: usize,
     random: u64,
     /// Of a hundred steps, so many fail: a call is lost, or a node starts again.
-    faults: u64,
-    begun: Vec<u64>,
+    fault_percent: u64,
+    bootstrapped: Vec<u64>,
 }
 
-const fn id(at: usize) -> u64 {
-    at as u64 + 1
+const fn id(index: usize) -> u64 {
+    index as u64 + 1
 }
 
 impl World {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.random = self
             .random
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -39,71 +39,73 @@ impl World {
 
     fn step(&mut self) {
         let count = self.nodes.len();
-        let at = self.below(count as u64) as usize;
-        let is_lost = self.below(100) < self.faults;
-        if self.nodes[at].member_of != 0 {
+        let index = self.random_below(count as u64) as usize;
+        let is_lost = self.random_below(100) < self.fault_percent;
+        if self.nodes[index].member_of != 0 {
             return;
         }
-        let Some((promised, told, mut left, mut answers)) = self.nodes[at].round.take() else {
-            let node = &self.nodes[at];
-            let mut others: Vec<usize> = (0..count).filter(|other| *other != at).collect();
-            let (promised, told) = (node.promised, node.told);
-            let turn = self.below(count as u64) as usize;
-            others.rotate_left(turn % (count - 1).max(1));
-            self.nodes[at].round = Some((promised, told, others, Vec::new()));
+        let Some((promised, grants, mut remaining, mut responses)) = self.nodes[index].round.take()
+        else {
+            let node = &self.nodes[index];
+            let mut others: Vec<usize> = (0..count).filter(|other| *other != index).collect();
+            let (promised, grants) = (node.promised, node.grants);
+            let rotation = self.random_below(count as u64) as usize;
+            others.rotate_left(rotation % (count - 1).max(1));
+            self.nodes[index].round = Some((promised, grants, others, Vec::new()));
             return;
         };
-        if let Some(other) = left.pop() {
-            let asks = if promised == id(at) { promised } else { 0 };
+        if let Some(other) = remaining.pop() {
+            let candidate = if promised == id(index) { promised } else { 0 };
             if !is_lost {
-                let answer = self.answer(other, asks);
+                let response = self.respond(other, candidate);
                 // The answer may be lost as well.
-                if self.below(100) >= self.faults {
-                    answers.push(answer);
+                if self.random_below(100) >= self.fault_percent {
+                    responses.push(response);
                 }
             }
-            self.nodes[at].round = Some((promised, told, left, answers));
+            self.nodes[index].round = Some((promised, grants, remaining, responses));
             return;
         }
-        self.nodes[at].tries += 1;
+        self.nodes[index].tries += 1;
         if is_lost {
             // It starts again, with what its disk has.
             return;
         }
-        let step = next(
-            id(at),
+        let step = next_step(
+            id(index),
             promised,
-            &answers,
+            &responses,
             self.expected,
-            self.nodes[at].tries,
+            self.nodes[index].tries,
         );
-        self.carry_out(at, promised, told, step);
+        self.apply_step(index, promised, grants, step);
     }
 
-    fn answer(&mut self, at: usize, founder: u64) -> Other {
-        let node = &mut self.nodes[at];
-        if founder != 0 && node.member_of == 0 && node.promised == 0 {
-            node.promised = founder;
+    fn respond(&mut self, index: usize, candidate: u64) -> PromiseResponse {
+        let node = &mut self.nodes[index];
+        if candidate != 0 && node.member_of == 0 && node.promised == 0 {
+            node.promised = candidate;
         }
-        if founder != 0 && node.promised == founder {
-            node.told += 1;
+        if candidate != 0 && node.promised == candidate {
+            node.grants += 1;
         }
-        Other {
-            node: Member::new(id(at), ""),
+        PromiseResponse {
+            node: Member::new(id(index), ""),
             is_member: node.member_of != 0,
             promised: node.promised,
         }
     }
 
-    fn carry_out(&mut self, at: usize, promised: u64, told: u64, step: Step) {
-        let may_change = self.nodes[at].promised == promised && self.nodes[at].told == told;
+    fn apply_step(&mut self, index: usize, promised: u64, grants: u64, step: Step) {
+        let may_change =
+            self.nodes[index].promised == promised && self.nodes[index].grants == grants;
         match step {
-            Step::Promise if may_change => self.nodes[at].promised = id(at),
-            Step::Release if may_change => self.nodes[at].promised = 0,
+            Step::Promise if may_change => self.nodes[index].promised = id(index),
+            Step::Release if may_change => self.nodes[index].promised = 0,
             Step::Wait | Step::Promise | Step::Release => {}
-            Step::Begin(others) => {
-                self.begun.push(id(at));
-                self.nodes[at].member_of = id(at);
+            Step::Bootstrap(others) => {
+                self.bootstrapped.push(id(index));
+                self.nodes[index].member_of = id(index);
                 for other in others {
                     let other = &mut self.nodes[other.node.id as usize - 1];
                     assert_eq!(
@@ -111,16 +113,16 @@ impl World {
                         "node {} is in two clusters",
                         other.promised
                     );
-                    other.member_of = id(at);
+                    other.member_of = id(index);
                 }
             }
             Step::Join(_) if promised == 0 && !may_change => {}
             Step::Join(members) => {
                 if promised == 0 {
-                    self.nodes[at].promised = JOINS;
+                    self.nodes[index].promised = JOINING;
                 }
                 let cluster = self.nodes[members[0].node.id as usize - 1].member_of;
-                self.nodes[at].member_of = cluster;
+                self.nodes[index].member_of = cluster;
             }
         }
     }
@@ -134,11 +136,11 @@ fn no_node_counts_for_two_clusters() {
             nodes: Vec::new(),
             expected: 0,
             random: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
-            faults: [0, 5, 30][seed as usize % 3],
-            begun: Vec::new(),
+            fault_percent: [0, 5, 30][seed as usize % 3],
+            bootstrapped: Vec::new(),
         };
-        world.expected = 1 + world.below(4) as usize;
-        let count = world.expected + world.below(world.expected as u64 + 2) as usize;
+        world.expected = 1 + world.random_below(4) as usize;
+        let count = world.expected + world.random_below(world.expected as u64 + 2) as usize;
         world.nodes = vec![Node::default(); count];
         for _ in 0..100_000 {
             world.step();
@@ -146,15 +148,15 @@ fn no_node_counts_for_two_clusters() {
                 break;
             }
         }
-        let is_one = count < 2 * world.expected;
+        let must_be_unique = count < 2 * world.expected;
         assert!(
-            !is_one || world.begun.len() == 1,
+            !must_be_unique || world.bootstrapped.len() == 1,
             "seed {seed}: {:?}",
-            world.begun
+            world.bootstrapped
         );
-        let are_in = world.nodes.iter().all(|node| node.member_of != 0);
+        let all_joined = world.nodes.iter().all(|node| node.member_of != 0);
         assert!(
-            are_in,
+            all_joined,
             "seed {seed}: {count} nodes, {} expected: somebody waits for ever",
             world.expected
         );
@@ -162,17 +164,18 @@ fn no_node_counts_for_two_clusters() {
 }
 
 #[test]
-fn answers_are_whole_or_none() {
+fn truncated_promise_response_is_rejected() {
     let node = Member::new(7, "a:1@2");
-    let mut answer = rpc::ok().to_vec();
-    answer.push(1);
-    answer.extend(9u64.to_le_bytes());
-    let head = answer.len() + candidacy(&node, true, Default::default()).len() - node.address.len();
-    answer.extend(&candidacy(&node, true, Default::default())[..]);
-    let other = Other::read(&answer).unwrap();
+    let mut response = rpc::ok().to_vec();
+    response.push(1);
+    response.extend(9u64.to_le_bytes());
+    let head = response.len() + encode_join_request(&node, true, Default::default()).len()
+        - node.address.len();
+    response.extend(&encode_join_request(&node, true, Default::default())[..]);
+    let other = PromiseResponse::decode(&response).unwrap();
     assert_eq!((other.is_member, other.promised), (true, 9));
     assert_eq!(other.node, node);
-    for cut in 0..=head {
-        assert!(Other::read(&answer[..cut]).is_none(), "{cut}");
+    for len in 0..=head {
+        assert!(PromiseResponse::decode(&response[..len]).is_none(), "{len}");
     }
 }

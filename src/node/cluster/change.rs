@@ -5,29 +5,29 @@ use crate::error::Unavailable;
 use crate::raft::{ChangeError, Group, Member, MemberState, epoch_of, group_of};
 use crate::resp::Error;
 
-use super::membership::{Cluster, NotChanged};
+use super::membership::{ChangeFailure, Cluster};
 use super::view::{Change, MemberName};
 
 /// Carries out a change and answers once it is committed.
 ///
 /// # Errors
 /// Why it was not made, or that nobody knows, code word included.
-pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged> {
+pub async fn change(cluster: &Cluster, change: Change) -> Result<(), ChangeFailure> {
     let group = &cluster.rpc.group;
     let id_of = |name: &MemberName| {
         let found = id_of(&group.state().members, name);
         found.map_err(|unknown| {
-            NotChanged::Refused(of_other_group(cluster, name).unwrap_or(unknown))
+            ChangeFailure::Refused(other_group_error(cluster, name).unwrap_or(unknown))
         })
     };
-    let made = match &change {
+    let result = match &change {
         Change::AddPeer { address, learner } => {
-            let member = introduced(cluster, address).await;
-            take_in(group, member.map_err(NotChanged::Refused)?, *learner).await
+            let member = identify_new_member(cluster, address).await;
+            add_member(group, member.map_err(ChangeFailure::Refused)?, *learner).await
         }
         Change::Remove(name) => {
             let id = id_of(name)?;
-            refuse_leaving(cluster, id).map_err(NotChanged::Refused)?;
+            refuse_leaving(cluster, id).map_err(ChangeFailure::Refused)?;
             group.remove(id).await
         }
         Change::Promote(name) => group.promote(id_of(name)?).await,
@@ -37,27 +37,30 @@ pub async fn change(cluster: &Cluster, change: Change) -> Result<(), NotChanged>
             group.transfer(to).await.map(drop)
         }
         Change::Split(request) => {
-            let partitioner = cluster.partitioner().ok_or(NotChanged::NotNow)?;
+            let partitioner = cluster.partitioner().ok_or(ChangeFailure::Retryable)?;
             let ids: Result<Vec<u64>, _> = request.members.iter().map(id_of).collect();
             partitioner.split(ids?, request.slot, request.force).await
         }
         Change::AbortSplit => {
-            let partitioner = cluster.partitioner().ok_or(NotChanged::NotNow)?;
+            let partitioner = cluster.partitioner().ok_or(ChangeFailure::Retryable)?;
             partitioner.abort_split().await
         }
     };
-    made.map_err(|error| match error {
+    result.map_err(|error| match error {
         ChangeError::Unavailable(Unavailable::NotLeader { .. } | Unavailable::Busy(_)) => {
-            NotChanged::NotNow
+            ChangeFailure::Retryable
         }
-        error => NotChanged::Refused(Error::new(error.to_string())),
+        error => ChangeFailure::Refused(Error::new(error.to_string())),
     })
 }
 
 /// Refuses to remove a learner that a split has named: its new group may need it to start.
 fn refuse_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
     let group = &cluster.rpc.group;
-    let Some(to) = group.split_under_way().filter(|_| !group.replicates_to(id)) else {
+    let Some(to) = group
+        .split_in_progress()
+        .filter(|_| !group.replicates_to(id))
+    else {
         return Ok(());
     };
     let advice = to.epoch.map_or("", |_| ", or use RAFT SPLIT ABORT");
@@ -69,65 +72,71 @@ fn refuse_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
 
 /// Asks the node at an address who it is. One that belongs to another cluster stays there; one that was removed
 /// from this one comes back as what it was, with the log and the vote that it left.
-pub(super) async fn introduced(cluster: &Cluster, address: &NodeAddress) -> Result<Member, Error> {
-    let told = cluster.who_is_at(address).await;
-    let told =
-        told.ok_or_else(|| Error::new(format!("ERR no node is reachable at {}", address.peer())))?;
-    let (id, is_member) = (told.node_id, told.is_member);
+pub(super) async fn identify_new_member(
+    cluster: &Cluster,
+    address: &NodeAddress,
+) -> Result<Member, Error> {
+    let identity = cluster.identify(address).await;
+    let identity = identity
+        .ok_or_else(|| Error::new(format!("ERR no node is reachable at {}", address.peer())))?;
+    let (id, is_member) = (identity.node_id, identity.is_member);
     let members = cluster.rpc.group.state().members;
     let is_known = members.iter().any(|known| known.member.id == id);
-    if let Some(error) = of_other_group(cluster, &MemberName::Id(id)) {
+    if let Some(error) = other_group_error(cluster, &MemberName::Id(id)) {
         return Err(error);
     }
-    if is_member && told.cluster_id == cluster.cluster_id.known() && !is_known {
-        refuse_other_log(cluster, &told.at(address)).await?;
+    if is_member && identity.cluster_id == cluster.cluster_id.known() && !is_known {
+        refuse_other_log(cluster, &identity.to_member(address)).await?;
     }
-    let was_here = told.cluster_id != 0 && told.cluster_id == cluster.cluster_id.known();
-    if is_member && !is_known && !was_here {
+    let was_member = identity.cluster_id != 0 && identity.cluster_id == cluster.cluster_id.known();
+    if is_member && !is_known && !was_member {
         return Err(Error::new(format!(
             "ERR {address} belongs to another cluster, or is a single-node cluster: start it on an empty \
              directory with --join"
         )));
     }
-    Ok(told.at(address))
+    Ok(identity.to_member(address))
 }
 
 /// Refuses a node whose log is another group's, or this group's from before a forced recovery.
 async fn refuse_other_log(cluster: &Cluster, member: &Member) -> Result<(), Error> {
     let end = cluster.log_end_of(member).await;
     let end = end.ok_or_else(|| Error::new(format!("ERR {} does not answer", member.address)))?;
-    let own = &cluster.rpc.group;
-    let whose = match end.map(|end| (group_of(end.term), epoch_of(end.term))) {
-        Some((group, _)) if group != own.id() => format!("group {group}"),
-        Some((_, epoch)) if epoch != own.epoch() => {
-            format!("epoch {epoch} of this group, not of epoch {}", own.epoch())
+    let local_group = &cluster.rpc.group;
+    let owner = match end.map(|end| (group_of(end.term), epoch_of(end.term))) {
+        Some((group, _)) if group != local_group.id() => format!("group {group}"),
+        Some((_, epoch)) if epoch != local_group.epoch() => {
+            format!(
+                "epoch {epoch} of this group, not of epoch {}",
+                local_group.epoch()
+            )
         }
         _ => return Ok(()),
     };
     Err(Error::new(format!(
-        "ERR {} has the data of {whose}: start it on an empty directory with --join",
+        "ERR {} has the data of {owner}: start it on an empty directory with --join",
         member.address
     )))
 }
 
 /// The error for a node that is known to be in another group.
-fn of_other_group(cluster: &Cluster, name: &MemberName) -> Option<Error> {
-    let (map, own) = (cluster.map.borrow(), cluster.rpc.group.id());
+fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
+    let (map, local_group) = (cluster.map.borrow(), cluster.rpc.group.id());
     let (group, _) = map.members().find(|(group, member)| {
-        *group != own
+        *group != local_group
             && match name {
                 MemberName::Id(id) => member.id == *id,
                 MemberName::Address(named) => member.address.client() == named.client(),
             }
     })?;
     Some(Error::new(format!(
-        "ERR {name} belongs to group {group}, and this node to group {own}"
+        "ERR {name} belongs to group {group}, and this node to group {local_group}"
     )))
 }
 
 /// Makes a node a member: a learner that becomes a voter once it has caught up, or stays one. Who was at its
 /// address before has lost its data, id and all, and goes.
-async fn take_in(group: &Group, member: Member, learner: bool) -> Result<(), ChangeError> {
+async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), ChangeError> {
     let id = member.id;
     let members = group.state().members;
     let mut others = members
@@ -163,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_have_two_names() {
+    fn member_is_resolved_by_id_or_client_address() {
         let state = |id: u64, address: &str| MemberState {
             leaves_for: None,
             member: Member::new(id, address),

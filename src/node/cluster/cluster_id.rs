@@ -16,14 +16,14 @@ use crate::log::meta::Meta;
 use crate::raft::{Group, Member};
 use crate::rt;
 
-use super::membership::{Cluster, draw_id};
+use super::membership::{Cluster, generate_id};
 
 /// Key in the meta store.
 const CLUSTER_ID: &str = "cluster-id";
 
 /// How often members are asked at first, and at most, while none of them knows it.
-const ASK_FIRST: Duration = Duration::from_millis(200);
-const ASK_LAST: Duration = Duration::from_secs(10);
+const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(200);
+const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// This node's cluster, as far as it knows.
 pub struct ClusterId {
@@ -38,9 +38,9 @@ impl ClusterId {
     ///
     /// # Errors
     /// What is kept is no id, or none can be kept.
-    pub async fn of(meta: Rc<Meta>, group: &Group) -> Result<ClusterId, Fatal> {
-        let kept = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
-        let known = kept.try_into().map(u64::from_le_bytes);
+    pub async fn load(meta: Rc<Meta>, group: &Group) -> Result<ClusterId, Fatal> {
+        let stored = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
+        let known = stored.try_into().map(u64::from_le_bytes);
         let known = known.map_err(|_| Fatal::Corrupt {
             what: format!("invalid id in the meta store row `{CLUSTER_ID}`"),
         })?;
@@ -53,8 +53,8 @@ impl ClusterId {
             pending: Cell::default(),
         };
         if matches!(&state.members[..], [only] if only.member.id == state.node_id) {
-            let drawn = cluster_id.draw().await?;
-            cluster_id.begun(drawn);
+            let generated = cluster_id.prepare().await?;
+            cluster_id.commit(generated);
         }
         Ok(cluster_id)
     }
@@ -73,36 +73,36 @@ impl ClusterId {
     }
 
     /// Keeps one for a cluster that is about to begin here: a new one, unless it is known. To be
-    /// followed by [`ClusterId::begun`] or [`ClusterId::not_begun`].
+    /// followed by [`ClusterId::commit`] or [`ClusterId::roll_back`].
     ///
     /// # Errors
     /// Where it cannot be kept.
-    pub async fn draw(&self) -> Result<u64, Fatal> {
+    pub async fn prepare(&self) -> Result<u64, Fatal> {
         match self.known() {
             0 => {
-                let drawn = draw_id();
-                self.put(drawn).await?;
-                Ok(drawn)
+                let generated = generate_id();
+                self.put(generated).await?;
+                Ok(generated)
             }
             known => Ok(known),
         }
     }
 
     /// The cluster has begun for which this one was drawn.
-    pub fn begun(&self, drawn: u64) {
-        self.known.set(drawn);
+    pub fn commit(&self, generated: u64) {
+        self.known.set(generated);
     }
 
     /// It has not: this node belongs to another, whose id it may know by now.
     ///
     /// # Errors
     /// Where the one that was drawn stays on disk.
-    pub async fn not_begun(&self) -> Result<(), Fatal> {
+    pub async fn roll_back(&self) -> Result<(), Fatal> {
         self.put(self.known()).await
     }
 
     /// Persists the id that the members agree on.
-    async fn keep(&self, id: u64) -> Result<(), Fatal> {
+    async fn adopt(&self, id: u64) -> Result<(), Fatal> {
         self.pending.set(id);
         self.put(id).await?;
         self.known.set(id);
@@ -110,8 +110,8 @@ impl ClusterId {
     }
 
     async fn put(&self, id: u64) -> Result<(), Fatal> {
-        let kept = self.meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await;
-        kept.map_err(|error| Fatal::Setup(format!("cannot persist the cluster id: {error}")))
+        let stored = self.meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await;
+        stored.map_err(|error| Fatal::Setup(format!("cannot persist the cluster id: {error}")))
     }
 }
 
@@ -132,22 +132,22 @@ pub async fn replace(meta: &Meta, id: u64) -> io::Result<()> {
 /// Asks the members for the cluster's id until one of them knows it. A node that has stopped is not
 /// kept by this.
 pub async fn learn(cluster: Weak<Cluster>) {
-    let mut pause = ASK_FIRST;
+    let mut pause = QUERY_INTERVAL_MIN;
     while let Some(cluster) = cluster.upgrade()
         && cluster.cluster_id.known() == 0
     {
         if let Some(id) = cluster.find_id().await
             && cluster.cluster_id.known() == 0
-            && let Err(error) = cluster.cluster_id.keep(id).await
+            && let Err(error) = cluster.cluster_id.adopt(id).await
         {
             tracing::warn!("{error}");
         }
         // Until it has joined, there was nobody to ask.
-        let has_asked = !cluster.rpc.group.state().members.is_empty();
+        let has_queried = !cluster.rpc.group.state().members.is_empty();
         drop(cluster);
         rt::sleep(pause).await;
-        if has_asked {
-            pause = (2 * pause).min(ASK_LAST);
+        if has_queried {
+            pause = (2 * pause).min(QUERY_INTERVAL_MAX);
         }
     }
 }
@@ -158,7 +158,7 @@ impl Cluster {
         let state = self.rpc.group.state();
         let members = state.members.iter().map(|state| &state.member);
         let mut is_lost = self.rpc.group.is_leader();
-        for member in members.clone().filter(|member| member.id != self.own.id) {
+        for member in members.clone().filter(|member| member.id != self.local.id) {
             match self.id_announced_by(member).await {
                 Some(0) => {}
                 Some(id) => return Some(id),
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     async fn id_announced_by(&self, member: &Member) -> Option<u64> {
-        let reply = self.who_is_at(&member.address.parse().ok()?).await?;
+        let reply = self.identify(&member.address.parse().ok()?).await?;
         // Another node there may belong to another cluster.
         (reply.node_id == member.id).then_some(reply.cluster_id)
     }
@@ -181,14 +181,14 @@ mod tests {
     use super::*;
     use crate::rt::net::run_test;
 
-    fn kept(meta: &Meta) -> u64 {
-        let kept = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
-        u64::from_le_bytes(kept.try_into().unwrap())
+    fn persisted_id(meta: &Meta) -> u64 {
+        let stored = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
+        u64::from_le_bytes(stored.try_into().unwrap())
     }
 
     /// A node that another cluster takes in while it tries to begin one learns that cluster's id.
     #[test]
-    fn what_was_drawn_for_a_cluster_that_did_not_begin_is_forgotten() {
+    fn id_of_a_failed_bootstrap_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().to_path_buf();
         run_test(async move {
@@ -198,32 +198,36 @@ mod tests {
                 known: Cell::default(),
                 pending: Cell::default(),
             };
-            let drawn = cluster_id.draw().await.unwrap();
-            assert_eq!((kept(&meta), cluster_id.known()), (drawn, 0));
-            cluster_id.not_begun().await.unwrap();
-            assert_eq!((kept(&meta), cluster_id.known()), (0, 0));
+            let generated = cluster_id.prepare().await.unwrap();
+            assert_eq!((persisted_id(&meta), cluster_id.known()), (generated, 0));
+            cluster_id.roll_back().await.unwrap();
+            assert_eq!((persisted_id(&meta), cluster_id.known()), (0, 0));
             // Another cluster's members tell theirs, before the drawn one is on disk or after.
-            for told_first in [true, false] {
+            for adopt_first in [true, false] {
                 cluster_id.known.set(0);
-                let (drawn, told) = if told_first {
-                    let (told, drawn) = futures::join!(cluster_id.keep(77), cluster_id.draw());
-                    (drawn, told)
+                let (generated, adopted) = if adopt_first {
+                    let (adopted, generated) =
+                        futures::join!(cluster_id.adopt(77), cluster_id.prepare());
+                    (generated, adopted)
                 } else {
-                    futures::join!(cluster_id.draw(), cluster_id.keep(77))
+                    futures::join!(cluster_id.prepare(), cluster_id.adopt(77))
                 };
-                drawn.and(told).unwrap();
-                cluster_id.not_begun().await.unwrap();
-                assert_eq!((kept(&meta), cluster_id.known()), (77, 77));
+                generated.and(adopted).unwrap();
+                cluster_id.roll_back().await.unwrap();
+                assert_eq!((persisted_id(&meta), cluster_id.known()), (77, 77));
             }
-            assert_eq!(cluster_id.draw().await.unwrap(), 77);
-            let begins = ClusterId {
+            assert_eq!(cluster_id.prepare().await.unwrap(), 77);
+            let bootstrapping = ClusterId {
                 meta: meta.clone(),
                 known: Cell::default(),
                 pending: Cell::default(),
             };
-            let drawn = begins.draw().await.unwrap();
-            begins.begun(drawn);
-            assert_eq!((kept(&meta), begins.known()), (drawn, drawn));
+            let generated = bootstrapping.prepare().await.unwrap();
+            bootstrapping.commit(generated);
+            assert_eq!(
+                (persisted_id(&meta), bootstrapping.known()),
+                (generated, generated)
+            );
         });
     }
 }

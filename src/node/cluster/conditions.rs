@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 const QUIET_MS: u64 = 60_000;
 
 /// One that was counted is told when it lasts so long.
-const LASTS_MS: u64 = 5000;
+const PERSISTENT_MS: u64 = 5000;
 
 /// A transition to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transition {
     /// It has begun; so often it had before, untold.
-    Begins { untold: u32 },
+    Started { suppressed: u32 },
     /// It is over, and its beginning was told.
-    Ends { after_ms: u64 },
+    Ended { after_ms: u64 },
     /// It came and went so often within a minute, untold.
     Repeated { times: u32 },
 }
 
 /// How often something came again, for people.
-pub fn again(times: u32) -> String {
+pub fn format_repeats(times: u32) -> String {
     match times {
         1 => "1 more time".to_string(),
         times => format!("{times} more times"),
@@ -32,10 +32,10 @@ pub fn again(times: u32) -> String {
 struct ConditionState {
     /// While it lasts.
     since_ms: Option<u64>,
-    is_told: bool,
+    is_logged: bool,
     /// When it was last told.
-    told_ms: Option<u64>,
-    untold: u32,
+    logged_ms: Option<u64>,
+    suppressed: u32,
 }
 
 /// The state of each condition, by key.
@@ -50,47 +50,47 @@ impl<K> Default for Conditions<K> {
 
 impl<K: Ord> Conditions<K> {
     /// To be called again and again, whether it is so or not.
-    pub fn follow(&mut self, what: K, is_so: bool, now_ms: u64) -> Option<Transition> {
-        if !is_so && !self.0.contains_key(&what) {
+    pub fn update(&mut self, key: K, is_active: bool, now_ms: u64) -> Option<Transition> {
+        if !is_active && !self.0.contains_key(&key) {
             return None;
         }
-        let trouble = self.0.entry(what).or_default();
-        let told_lately =
-            { trouble.told_ms }.is_some_and(|at| now_ms.saturating_sub(at) < QUIET_MS);
-        if !is_so {
-            if let Some(since_ms) = trouble.since_ms.take() {
+        let state = self.0.entry(key).or_default();
+        let logged_recently =
+            { state.logged_ms }.is_some_and(|at| now_ms.saturating_sub(at) < QUIET_MS);
+        if !is_active {
+            if let Some(since_ms) = state.since_ms.take() {
                 let after_ms = now_ms.saturating_sub(since_ms);
-                if std::mem::take(&mut trouble.is_told) {
-                    return Some(Transition::Ends { after_ms });
+                if std::mem::take(&mut state.is_logged) {
+                    return Some(Transition::Ended { after_ms });
                 }
-                trouble.untold += 1;
+                state.suppressed += 1;
             }
-            let times = if told_lately {
+            let times = if logged_recently {
                 0
             } else {
-                std::mem::take(&mut trouble.untold)
+                std::mem::take(&mut state.suppressed)
             };
             return (times > 0).then_some(Transition::Repeated { times });
         }
-        let since_ms = *trouble.since_ms.get_or_insert(now_ms);
-        let lasts = now_ms.saturating_sub(since_ms) >= LASTS_MS;
-        if trouble.is_told || (told_lately && !lasts) {
+        let since_ms = *state.since_ms.get_or_insert(now_ms);
+        let is_persistent = now_ms.saturating_sub(since_ms) >= PERSISTENT_MS;
+        if state.is_logged || (logged_recently && !is_persistent) {
             return None;
         }
-        trouble.is_told = true;
-        trouble.told_ms = Some(now_ms);
-        let untold = std::mem::take(&mut trouble.untold);
-        Some(Transition::Begins { untold })
+        state.is_logged = true;
+        state.logged_ms = Some(now_ms);
+        let suppressed = std::mem::take(&mut state.suppressed);
+        Some(Transition::Started { suppressed })
     }
 
     /// Since when it lasts.
-    pub fn since_ms(&self, what: &K) -> Option<u64> {
-        self.0.get(what)?.since_ms
+    pub fn since_ms(&self, key: &K) -> Option<u64> {
+        self.0.get(key)?.since_ms
     }
 
     /// Forgets those of which nobody can say any more whether they are so.
     pub fn retain(&mut self, is_known: impl Fn(&K) -> bool) {
-        self.0.retain(|what, _| is_known(what));
+        self.0.retain(|key, _| is_known(key));
     }
 }
 
@@ -99,36 +99,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_repeats_is_counted() {
-        let mut troubles = Conditions::default();
-        let mut follow = |is_so, now_ms| troubles.follow("gone", is_so, now_ms);
-        assert_eq!(follow(false, 0), None);
-        assert_eq!(follow(true, 1000), Some(Transition::Begins { untold: 0 }));
-        assert_eq!(follow(true, 1100), None);
+    fn quick_recurrences_are_counted_instead_of_logged() {
+        let mut conditions = Conditions::default();
+        let mut update = |is_active, now_ms| conditions.update("gone", is_active, now_ms);
+        assert_eq!(update(false, 0), None);
         assert_eq!(
-            follow(false, 3000),
-            Some(Transition::Ends { after_ms: 2000 })
+            update(true, 1000),
+            Some(Transition::Started { suppressed: 0 })
+        );
+        assert_eq!(update(true, 1100), None);
+        assert_eq!(
+            update(false, 3000),
+            Some(Transition::Ended { after_ms: 2000 })
         );
         for second in 4..10 {
-            assert_eq!(follow(true, second * 1000), None);
-            assert_eq!(follow(false, second * 1000 + 500), None);
+            assert_eq!(update(true, second * 1000), None);
+            assert_eq!(update(false, second * 1000 + 500), None);
         }
         // One that lasts is told, however soon it came.
-        assert_eq!(follow(true, 20_000), None);
-        assert_eq!(follow(true, 24_999), None);
-        assert_eq!(follow(true, 25_000), Some(Transition::Begins { untold: 6 }));
+        assert_eq!(update(true, 20_000), None);
+        assert_eq!(update(true, 24_999), None);
         assert_eq!(
-            follow(false, 30_000),
-            Some(Transition::Ends { after_ms: 10_000 })
+            update(true, 25_000),
+            Some(Transition::Started { suppressed: 6 })
         );
-        assert_eq!(follow(true, 31_000), None);
-        assert_eq!(follow(false, 32_000), None);
-        assert_eq!(follow(false, 84_999), None);
         assert_eq!(
-            follow(false, 85_000),
+            update(false, 30_000),
+            Some(Transition::Ended { after_ms: 10_000 })
+        );
+        assert_eq!(update(true, 31_000), None);
+        assert_eq!(update(false, 32_000), None);
+        assert_eq!(update(false, 84_999), None);
+        assert_eq!(
+            update(false, 85_000),
             Some(Transition::Repeated { times: 1 })
         );
-        assert_eq!(follow(false, 86_000), None);
-        assert_eq!(follow(true, 90_000), Some(Transition::Begins { untold: 0 }));
+        assert_eq!(update(false, 86_000), None);
+        assert_eq!(
+            update(true, 90_000),
+            Some(Transition::Started { suppressed: 0 })
+        );
     }
 }

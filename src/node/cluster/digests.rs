@@ -22,7 +22,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::keyspace::OrderSlice;
 use crate::limits::{
-    DIGEST_COMPARE_MS, DIGEST_POINT_MS_MAX, DIGEST_SLICE_US, DIGEST_SWEEP_MS_MIN, DIGESTS_KEPT,
+    DIGEST_COMPARE_MS, DIGEST_ENTRY_TIMEOUT_MS, DIGEST_SLICE_US, DIGEST_SWEEP_MS_MIN,
+    DIGESTS_RETAINED,
 };
 use crate::value::{DIGEST_BYTES, Digest};
 
@@ -33,30 +34,30 @@ use super::view::DigestView;
 pub const DIGEST_VERSION: u8 = 2;
 
 /// Where sweeps begin: slices so small that they take no time with any number of keys.
-const CUTS_FIRST: u8 = 14;
+const PREFIX_BITS_INITIAL: u8 = 14;
 
 /// Of the order of scans 2^20 slices: below a key each.
-const CUTS_MAX: u8 = 20;
+const PREFIX_BITS_MAX: u8 = 20;
 
 /// Entries of a segment of the keyspace's table, about.
 const SEGMENT_ENTRIES: u64 = 1000;
 
 /// Bytes of one digest between nodes.
-const POINT_BYTES: usize = 16 + DIGEST_BYTES;
+const SAMPLE_BYTES: usize = 16 + DIGEST_BYTES;
 
 /// The digest of a slice behind an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Point {
+pub struct DigestSample {
     pub index: u64,
     pub slice: OrderSlice,
     pub digest: Digest,
 }
 
 /// What one node has, as it told.
-pub struct Told {
+pub struct PeerDigests {
     /// The node, in words.
     pub name: String,
-    pub points: Vec<Point>,
+    pub samples: Vec<DigestSample>,
 }
 
 /// The digests of this node. Lives on the Raft core.
@@ -65,33 +66,33 @@ pub struct Digests(RefCell<State>);
 struct State {
     shards: usize,
     /// Points of which shards are missing, in order.
-    incomplete: VecDeque<Incomplete>,
+    incomplete: VecDeque<PartialSample>,
     /// The last ones, in order.
-    kept: VecDeque<Point>,
+    history: VecDeque<DigestSample>,
     view: DigestView,
     sweep: Sweep,
     compared_ms: u64,
     comparing: bool,
     /// The last index at which all agree, as the others were told.
-    told_index: Option<u64>,
+    announced_index: Option<u64>,
 }
 
-struct Incomplete {
-    point: Point,
-    missing: usize,
-    us_max: u64,
+struct PartialSample {
+    sample: DigestSample,
+    missing_shards: usize,
+    slowest_us: u64,
 }
 
 /// How far the leader has come.
 struct Sweep {
     /// Where the next slice begins; 0: with it, a sweep.
     start: u32,
-    cuts: u8,
-    began_ms: u64,
+    prefix_bits: u8,
+    started_ms: u64,
     /// Place in the log where it began.
-    began_index: u64,
+    started_index: u64,
     /// A point that was asked for, and when.
-    asked: Option<(OrderSlice, u64)>,
+    requested: Option<(OrderSlice, u64)>,
 }
 
 impl Digests {
@@ -100,24 +101,24 @@ impl Digests {
         Digests(RefCell::new(State {
             shards,
             incomplete: VecDeque::new(),
-            kept: VecDeque::new(),
+            history: VecDeque::new(),
             view: DigestView::default(),
             sweep: Sweep {
                 start: 0,
-                cuts: CUTS_FIRST,
-                began_ms: 0,
-                began_index: 0,
-                asked: None,
+                prefix_bits: PREFIX_BITS_INITIAL,
+                started_ms: 0,
+                started_index: 0,
+                requested: None,
             },
             compared_ms: 0,
             comparing: false,
-            told_index: None,
+            announced_index: None,
         }))
     }
 
-    /// A shard's part of a point, which took it `us`.
-    pub fn take(&self, part: Point, us: u64) {
-        self.0.borrow_mut().take(part, us);
+    /// A shard's part of a point, which took it `elapsed_us`.
+    pub fn add_part(&self, part: DigestSample, elapsed_us: u64) {
+        self.0.borrow_mut().add_part(part, elapsed_us);
     }
 
     /// The slice whose digest is due, if one is; on a leader about ten times a second.
@@ -127,41 +128,41 @@ impl Digests {
         state.sweep.due(written_index, last_index, now_ms)
     }
 
-    /// Whether it is time to compare. To be followed by [`Digests::compared`].
-    pub fn begin_comparing(&self, now_ms: u64) -> bool {
+    /// Whether it is time to compare. To be followed by [`Digests::finish_comparison`].
+    pub fn start_comparison(&self, now_ms: u64) -> bool {
         let mut state = self.0.borrow_mut();
-        let newest = state.kept.back().map(|point| point.index);
+        let newest = state.history.back().map(|sample| sample.index);
         let due = now_ms.saturating_sub(state.compared_ms) >= DIGEST_COMPARE_MS;
         // The others hear of an index at which all agree with the next question.
         let agreed = state.view.agreed_index;
-        if state.comparing || !due || (newest <= agreed && state.told_index == agreed) {
+        if state.comparing || !due || (newest <= agreed && state.announced_index == agreed) {
             return false;
         }
-        state.told_index = agreed;
+        state.announced_index = agreed;
         (state.comparing, state.compared_ms) = (true, now_ms);
         true
     }
 
-    /// Compares what the others told with what this node, in words `own`, has.
-    pub fn compared(&self, own: &str, others: &[Told]) {
+    /// Compares what the others told with what this node, in words `local`, has.
+    pub fn finish_comparison(&self, local: &str, peers: &[PeerDigests]) {
         let mut state = self.0.borrow_mut();
         state.comparing = false;
-        if others.is_empty() {
+        if peers.is_empty() {
             return;
         }
-        let (agreed, mismatch) = compare(own, &state.kept, others);
-        state.note(agreed, mismatch);
+        let (agreed, mismatch) = compare(local, &state.history, peers);
+        state.record_result(agreed, mismatch);
     }
 
     /// The question to another node: what it has behind the last index that all agreed at; with
     /// it, what is known here.
-    pub fn question(&self, kind: u8) -> Bytes {
+    pub fn request(&self, kind: u8) -> Bytes {
         let state = self.0.borrow();
-        let mut question = BytesMut::new();
-        question.put_u8(kind);
-        question.put_u8(DIGEST_VERSION);
-        question.put_u64_le(state.view.agreed_index.unwrap_or(0));
-        question.put_slice(
+        let mut request = BytesMut::new();
+        request.put_u8(kind);
+        request.put_u8(DIGEST_VERSION);
+        request.put_u64_le(state.view.agreed_index.unwrap_or(0));
+        request.put_slice(
             state
                 .view
                 .mismatch
@@ -169,38 +170,38 @@ impl Digests {
                 .unwrap_or_default()
                 .as_bytes(),
         );
-        question.freeze()
+        request.freeze()
     }
 
     /// Appends the answer to a question, without its kind; `None` where it was cut or is of another
     /// version.
-    pub fn answer(&self, mut question: &[u8], answer: &mut BytesMut) -> Option<()> {
-        if question.try_get_u8().ok()? != DIGEST_VERSION {
+    pub fn respond(&self, mut request: &[u8], response: &mut BytesMut) -> Option<()> {
+        if request.try_get_u8().ok()? != DIGEST_VERSION {
             return None;
         }
-        let since = question.try_get_u64_le().ok()?;
+        let since = request.try_get_u64_le().ok()?;
         let mut state = self.0.borrow_mut();
-        let mismatch = String::from_utf8_lossy(question);
+        let mismatch = String::from_utf8_lossy(request);
         let mismatch = (!mismatch.is_empty()).then(|| mismatch.into_owned());
-        state.note((since > 0).then_some(since), mismatch);
-        answer.put_u8(DIGEST_VERSION);
-        for point in state.kept.iter().filter(|point| point.index > since) {
-            answer.put_u64_le(point.index);
-            answer.put_u64_le(point.slice.code());
-            answer.put_slice(&point.digest.to_bytes());
+        state.record_result((since > 0).then_some(since), mismatch);
+        response.put_u8(DIGEST_VERSION);
+        for sample in state.history.iter().filter(|sample| sample.index > since) {
+            response.put_u64_le(sample.index);
+            response.put_u64_le(sample.slice.code());
+            response.put_slice(&sample.digest.to_bytes());
         }
         Some(())
     }
 
     /// This node's digest of `slice`, if one was taken after log index `index`.
-    pub fn point_after(&self, index: u64, slice: OrderSlice) -> Option<Point> {
+    pub fn sample_after(&self, index: u64, slice: OrderSlice) -> Option<DigestSample> {
         let state = self.0.borrow();
         let mut newer = state
-            .kept
+            .history
             .iter()
             .rev()
-            .take_while(|point| point.index > index);
-        newer.find(|point| point.slice == slice).copied()
+            .take_while(|sample| sample.index > index);
+        newer.find(|sample| sample.slice == slice).copied()
     }
 
     pub fn view(&self) -> DigestView {
@@ -209,18 +210,18 @@ impl Digests {
 }
 
 /// A question for every point that a node has kept.
-pub fn question_for_all(kind: u8) -> Bytes {
+pub fn request_for_all(kind: u8) -> Bytes {
     [&[kind, DIGEST_VERSION][..], &[0; 8]].concat().into()
 }
 
 /// The points of an answer; `None` where it is of another version or was cut.
-pub fn points_of(answer: &[u8]) -> Option<Vec<Point>> {
-    let (&DIGEST_VERSION, rest) = answer.split_first()? else {
+pub fn decode_samples(response: &[u8]) -> Option<Vec<DigestSample>> {
+    let (&DIGEST_VERSION, rest) = response.split_first()? else {
         return None;
     };
-    let (points, rest) = rest.as_chunks::<POINT_BYTES>();
-    let point = |mut bytes: &[u8]| {
-        Some(Point {
+    let (samples, rest) = rest.as_chunks::<SAMPLE_BYTES>();
+    let sample = |mut bytes: &[u8]| {
+        Some(DigestSample {
             index: bytes.try_get_u64_le().ok()?,
             slice: OrderSlice::of_code(bytes.try_get_u64_le().ok()?)?,
             digest: Digest::from_bytes(bytes.try_into().ok()?),
@@ -229,74 +230,79 @@ pub fn points_of(answer: &[u8]) -> Option<Vec<Point>> {
     if !rest.is_empty() {
         return None;
     }
-    points.iter().map(|bytes| point(bytes)).collect()
+    samples.iter().map(|bytes| sample(bytes)).collect()
 }
 
 /// The last index at which everybody has the same, and what is to be said of the first at which
 /// somebody does not.
-fn compare(own: &str, kept: &VecDeque<Point>, others: &[Told]) -> (Option<u64>, Option<String>) {
+fn compare(
+    local: &str,
+    history: &VecDeque<DigestSample>,
+    peers: &[PeerDigests],
+) -> (Option<u64>, Option<String>) {
     let (mut agreed, mut mismatch) = (None, None);
-    for point in kept {
-        let is_here = |other: &&Point| other.index == point.index && other.slice == point.slice;
-        let found = others
+    for sample in history {
+        let is_here =
+            |other: &&DigestSample| other.index == sample.index && other.slice == sample.slice;
+        let found = peers
             .iter()
-            .map(|told| told.points.iter().find(is_here).map(|found| found.digest));
+            .map(|peer| peer.samples.iter().find(is_here).map(|found| found.digest));
         let found: Vec<Option<Digest>> = found.collect();
-        if found.iter().all(|digest| *digest == Some(point.digest)) {
-            agreed = Some(point.index);
+        if found.iter().all(|digest| *digest == Some(sample.digest)) {
+            agreed = Some(sample.index);
         }
-        let differs = |digest: &Option<Digest>| digest.is_some_and(|one| one != point.digest);
+        let differs = |digest: &Option<Digest>| digest.is_some_and(|one| one != sample.digest);
         if mismatch.is_none() && found.iter().any(differs) {
-            let mut said = vec![format!("{} on {own}", point.digest)];
-            let named = others.iter().zip(&found);
-            said.extend(named.filter_map(|(told, digest)| {
-                digest.map(|digest| format!("{digest} on {}", told.name))
+            let mut report = vec![format!("{} on {local}", sample.digest)];
+            let named = peers.iter().zip(&found);
+            report.extend(named.filter_map(|(peer, digest)| {
+                digest.map(|digest| format!("{digest} on {}", peer.name))
             }));
-            let (index, said) = (point.index, said.join(", "));
-            mismatch = Some(format!("at index {index}: {said}"));
+            let (index, report) = (sample.index, report.join(", "));
+            mismatch = Some(format!("at index {index}: {report}"));
         }
     }
     (agreed, mismatch)
 }
 
 impl State {
-    fn take(&mut self, part: Point, us: u64) {
-        let same = |one: &Incomplete| one.point.index == part.index;
+    fn add_part(&mut self, part: DigestSample, elapsed_us: u64) {
+        let same = |partial: &PartialSample| partial.sample.index == part.index;
         let at = match self.incomplete.iter().position(same) {
             Some(at) => at,
             None => {
                 // What a keyspace that was replaced has not told is not told any more.
-                if self.incomplete.len() == DIGESTS_KEPT {
+                if self.incomplete.len() == DIGESTS_RETAINED {
                     self.incomplete.pop_front();
                 }
-                self.incomplete.push_back(Incomplete {
-                    point: Point {
+                self.incomplete.push_back(PartialSample {
+                    sample: DigestSample {
                         digest: Digest::default(),
                         ..part
                     },
-                    missing: self.shards,
-                    us_max: 0,
+                    missing_shards: self.shards,
+                    slowest_us: 0,
                 });
                 self.incomplete.len() - 1
             }
         };
-        let one = &mut self.incomplete[at];
-        one.point.digest += part.digest;
-        one.us_max = one.us_max.max(us);
-        one.missing -= 1;
-        if one.missing == 0
-            && let Some(whole) = self.incomplete.remove(at)
+        let partial = &mut self.incomplete[at];
+        partial.sample.digest += part.digest;
+        partial.slowest_us = partial.slowest_us.max(elapsed_us);
+        partial.missing_shards -= 1;
+        if partial.missing_shards == 0
+            && let Some(complete) = self.incomplete.remove(at)
         {
-            let us = own_us(whole.us_max, whole.point.digest.entries());
-            self.sweep.taken(whole.point.slice, us);
-            if self.kept.len() == DIGESTS_KEPT {
-                self.kept.pop_front();
+            let elapsed_us = entry_time_us(complete.slowest_us, complete.sample.digest.entries());
+            self.sweep.advance(complete.sample.slice, elapsed_us);
+            if self.history.len() == DIGESTS_RETAINED {
+                self.history.pop_front();
             }
-            self.kept.push_back(whole.point);
+            self.history.push_back(complete.sample);
         }
     }
 
-    fn note(&mut self, agreed: Option<u64>, mismatch: Option<String>) {
+    fn record_result(&mut self, agreed: Option<u64>, mismatch: Option<String>) {
         self.view.agreed_index = self.view.agreed_index.max(agreed);
         if let (None, Some(mismatch)) = (&self.view.mismatch, mismatch) {
             tracing::error!("replica divergence detected: digests {mismatch}");
@@ -307,39 +313,43 @@ impl State {
 
 /// Of the time that a slice took, what its entries did. The look at a segment of the table takes the
 /// same however small the slice is, and says nothing of how large the next one may be.
-fn own_us(us: u64, entries: u64) -> u64 {
-    (us * entries).div_ceil(entries + SEGMENT_ENTRIES)
+fn entry_time_us(elapsed_us: u64, entries: u64) -> u64 {
+    (elapsed_us * entries).div_ceil(entries + SEGMENT_ENTRIES)
 }
 
 impl Sweep {
     fn due(&mut self, written_index: u64, last_index: u64, now_ms: u64) -> Option<OrderSlice> {
-        if let Some((_, asked_ms)) = self.asked {
-            if now_ms.saturating_sub(asked_ms) < DIGEST_POINT_MS_MAX {
+        if let Some((_, requested_ms)) = self.requested {
+            if now_ms.saturating_sub(requested_ms) < DIGEST_ENTRY_TIMEOUT_MS {
                 return None;
             }
             // The entry was lost: again.
         } else if self.start == 0 {
-            let idle = written_index <= self.began_index;
-            if idle || now_ms.saturating_sub(self.began_ms) < DIGEST_SWEEP_MS_MIN {
+            let idle = written_index <= self.started_index;
+            if idle || now_ms.saturating_sub(self.started_ms) < DIGEST_SWEEP_MS_MIN {
                 return None;
             }
-            (self.began_ms, self.began_index) = (now_ms, last_index);
+            (self.started_ms, self.started_index) = (now_ms, last_index);
         }
-        let slice = OrderSlice::beginning_at(self.start, self.cuts);
-        self.asked = Some((slice, now_ms));
+        let slice = OrderSlice::starting_at(self.start, self.prefix_bits);
+        self.requested = Some((slice, now_ms));
         Some(slice)
     }
 
-    /// A point was taken, on this node, in `us`.
-    fn taken(&mut self, slice: OrderSlice, us: u64) {
-        if self.asked.take_if(|(asked, _)| *asked == slice).is_none() {
+    /// A point was taken, on this node, in `elapsed_us`.
+    fn advance(&mut self, slice: OrderSlice, elapsed_us: u64) {
+        if self
+            .requested
+            .take_if(|(requested, _)| *requested == slice)
+            .is_none()
+        {
             return;
         }
         self.start = slice.end().unwrap_or(0);
-        if us > DIGEST_SLICE_US {
-            self.cuts = (self.cuts + 1).min(CUTS_MAX);
-        } else if us < DIGEST_SLICE_US / 4 {
-            self.cuts = self.cuts.saturating_sub(1);
+        if elapsed_us > DIGEST_SLICE_US {
+            self.prefix_bits = (self.prefix_bits + 1).min(PREFIX_BITS_MAX);
+        } else if elapsed_us < DIGEST_SLICE_US / 4 {
+            self.prefix_bits = self.prefix_bits.saturating_sub(1);
         }
     }
 }
@@ -349,106 +359,120 @@ mod tests {
     use super::*;
     use crate::keyspace::Keyspace;
 
-    /// A digest of something that `what` names.
-    fn digest(what: &str) -> Digest {
+    /// A digest of something that `value` names.
+    fn digest(value: &str) -> Digest {
         let mut keyspace = Keyspace::new(1);
-        keyspace.db_mut(0).set_string(b"key", what.as_bytes(), 1);
+        keyspace.db_mut(0).set_string(b"key", value.as_bytes(), 1);
         keyspace.digest()
     }
 
-    fn point(index: u64, what: &str) -> Point {
-        Point {
+    fn sample_at(index: u64, value: &str) -> DigestSample {
+        DigestSample {
             index,
-            slice: OrderSlice::WHOLE,
-            digest: digest(what),
+            slice: OrderSlice::ALL,
+            digest: digest(value),
         }
     }
 
-    fn told(name: &str, points: &[Point]) -> Told {
-        Told {
+    fn peer_digests(name: &str, samples: &[DigestSample]) -> PeerDigests {
+        PeerDigests {
             name: name.to_string(),
-            points: points.to_vec(),
+            samples: samples.to_vec(),
         }
     }
 
     /// A node with one shard that has these.
-    fn having(points: &[Point]) -> Digests {
+    fn with_samples(samples: &[DigestSample]) -> Digests {
         let digests = Digests::new(1);
-        points.iter().for_each(|one| digests.take(*one, 1));
+        samples.iter().for_each(|one| digests.add_part(*one, 1));
         digests
     }
 
     #[test]
-    fn a_point_is_whole_when_every_shard_has_told() {
+    fn sample_is_complete_once_every_shard_has_reported() {
         let digests = Digests::new(3);
         for part in 0..3 {
-            assert!(!digests.begin_comparing(10_000));
+            assert!(!digests.start_comparison(10_000));
             // A later one may come first from some.
             if part < 2 {
-                digests.take(point(9, "later"), 1);
+                digests.add_part(sample_at(9, "later"), 1);
             }
-            digests.take(point(5, "part"), 1);
+            digests.add_part(sample_at(5, "part"), 1);
         }
-        assert!(digests.begin_comparing(10_000));
-        let mut answer = BytesMut::new();
+        assert!(digests.start_comparison(10_000));
+        let mut response = BytesMut::new();
         assert_eq!(
-            digests.answer(&digests.question(6)[1..], &mut answer),
+            digests.respond(&digests.request(6)[1..], &mut response),
             Some(())
         );
-        let points = points_of(&answer).unwrap();
+        let samples = decode_samples(&response).unwrap();
         let mut sum = Digest::default();
         (0..3).for_each(|_| sum += digest("part"));
-        assert_eq!(points.len(), 1, "of the later one a part is missing");
-        assert_eq!((points[0].index, points[0].digest), (5, sum));
-        for cut in 1..answer.len() - 1 {
-            assert!(points_of(&answer[..cut]).is_none_or(|points| points.is_empty()));
+        assert_eq!(samples.len(), 1, "of the later one a part is missing");
+        assert_eq!((samples[0].index, samples[0].digest), (5, sum));
+        for len in 1..response.len() - 1 {
+            assert!(decode_samples(&response[..len]).is_none_or(|samples| samples.is_empty()));
         }
     }
 
     #[test]
-    fn what_all_have_is_agreed_and_a_difference_stays_an_alarm() {
-        let own = [point(1, "a"), point(2, "b"), point(3, "c"), point(4, "d")];
-        let digests = having(&own);
-        digests.compared("one", &[]);
+    fn equal_digests_advance_agreed_index_and_a_mismatch_persists() {
+        let local = [
+            sample_at(1, "a"),
+            sample_at(2, "b"),
+            sample_at(3, "c"),
+            sample_at(4, "d"),
+        ];
+        let digests = with_samples(&local);
+        digests.finish_comparison("one", &[]);
         assert_eq!(digests.view(), DigestView::default());
         // One node is behind and lacks what it missed; what nobody else has is not agreed.
-        let others = [told("two", &own[..3]), told("three", &own[1..2])];
-        digests.compared("one", &others);
+        let peers = [
+            peer_digests("two", &local[..3]),
+            peer_digests("three", &local[1..2]),
+        ];
+        digests.finish_comparison("one", &peers);
         let view = digests.view();
         assert_eq!((view.agreed_index, view.mismatch), (Some(2), None));
-        let spoilt = [own[2], point(4, "x")];
-        digests.compared("one", &[told("two", &own), told("three", &spoilt)]);
+        let corrupted = [local[2], sample_at(4, "x")];
+        digests.finish_comparison(
+            "one",
+            &[
+                peer_digests("two", &local),
+                peer_digests("three", &corrupted),
+            ],
+        );
         let view = digests.view();
         assert_eq!(view.agreed_index, Some(3));
-        let said = view.mismatch.unwrap();
+        let report = view.mismatch.unwrap();
         let (good, bad) = (digest("d"), digest("x"));
         assert_eq!(
-            said,
+            report,
             format!("at index 4: {good} on one, {good} on two, {bad} on three")
         );
-        digests.compared("one", &[told("two", &own)]);
+        digests.finish_comparison("one", &[peer_digests("two", &local)]);
         let view = digests.view();
         assert_eq!(
             (view.agreed_index, view.mismatch),
-            (Some(4), Some(said.clone()))
+            (Some(4), Some(report.clone()))
         );
         // The others are told with the next question.
-        let other = having(&own);
-        let question = digests.question(6);
-        assert_eq!(other.answer(&question[1..], &mut BytesMut::new()), Some(()));
+        let other = with_samples(&local);
+        let request = digests.request(6);
+        assert_eq!(other.respond(&request[1..], &mut BytesMut::new()), Some(()));
         let view = other.view();
-        assert_eq!((view.agreed_index, view.mismatch), (Some(4), Some(said)));
+        assert_eq!((view.agreed_index, view.mismatch), (Some(4), Some(report)));
         // Other versions are not compared.
-        assert_eq!(other.answer(&[9; 20], &mut BytesMut::new()), None);
+        assert_eq!(other.respond(&[9; 20], &mut BytesMut::new()), None);
     }
 
     #[test]
-    fn a_sweep_is_as_fine_as_its_time_and_rests_where_nothing_is_written() {
+    fn sweep_adapts_slice_size_and_pauses_without_writes() {
         let digests = Digests::new(1);
         let (mut now_ms, mut index) = (100_000, 10);
         // Nothing was written.
         assert_eq!(digests.due(0, 0, now_ms), None);
-        let sweep = |us: u64, now_ms: &mut u64, index: &mut u64| {
+        let sweep = |elapsed_us: u64, now_ms: &mut u64, index: &mut u64| {
             let (written, mut slices) = (*index, 0);
             while slices < 100
                 && let Some(slice) = digests.due(written, *index, *now_ms)
@@ -459,13 +483,13 @@ mod tests {
                 let mut bytes = [0; DIGEST_BYTES];
                 bytes[DIGEST_BYTES - 4] = 1;
                 let digest = Digest::from_bytes(&bytes);
-                digests.take(
-                    Point {
+                digests.add_part(
+                    DigestSample {
                         index: *index,
                         slice,
                         digest,
                     },
-                    us,
+                    elapsed_us,
                 );
                 *now_ms += 1;
             }
@@ -492,7 +516,7 @@ mod tests {
         let lost = digests.due(index, index, now_ms);
         assert!(lost.is_some());
         assert_eq!(
-            digests.due(index, index, now_ms + DIGEST_POINT_MS_MAX),
+            digests.due(index, index, now_ms + DIGEST_ENTRY_TIMEOUT_MS),
             lost
         );
     }

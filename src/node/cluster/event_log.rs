@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::raft::{MemberState, Role, State, shown_term};
+use crate::raft::{MemberState, Role, State, display_term};
 
-use super::conditions::{Conditions, Transition, again};
+use super::conditions::{Conditions, Transition, format_repeats};
 
 /// A node that has been without a leader for so long says so. Most elections take less.
 const LEADERLESS_MS: u64 = 1000;
 
 /// A member is behind that lacks what the leader had so long ago, and has caught up when it lacks nothing that
 /// is so old.
-const BEHIND_MS: u64 = 5000;
+const LAGGING_MS: u64 = 5000;
 const CAUGHT_UP_MS: u64 = 1000;
 
 /// A log line.
@@ -27,7 +27,7 @@ pub struct Line {
 }
 
 /// One sample of the Raft state.
-pub struct Look<'l> {
+pub struct RaftSample<'l> {
     pub state: &'l State,
     /// Whether there is a connection to a member, or from it.
     pub is_connected: &'l dyn Fn(u64) -> bool,
@@ -38,8 +38,8 @@ pub struct Look<'l> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     NoMajority,
-    Gone(u64),
-    Behind(u64),
+    Unreachable(u64),
+    Lagging(u64),
 }
 
 /// Who led last.
@@ -48,7 +48,7 @@ struct Leader {
     id: u64,
     address: String,
     term: u64,
-    heard_ms: u64,
+    contact_ms: u64,
 }
 
 /// What has been logged so far. On the Raft core.
@@ -63,9 +63,9 @@ pub struct EventLog {
     is_leaderless: bool,
     /// Since when this node has known no leader, or has led.
     since_ms: [Option<u64>; 2],
-    troubles: Conditions<Condition>,
+    conditions: Conditions<Condition>,
     /// Where the leader's log ended, and when.
-    ends: VecDeque<(u64, u64)>,
+    last_indexes: VecDeque<(u64, u64)>,
     lines: Vec<Line>,
 }
 
@@ -78,35 +78,35 @@ impl EventLog {
             leader: None,
             is_leaderless: false,
             since_ms: [None; 2],
-            troubles: Conditions::default(),
-            ends: VecDeque::new(),
+            conditions: Conditions::default(),
+            last_indexes: VecDeque::new(),
             lines: Vec::new(),
         }
     }
 
     /// What has happened since the last look.
-    pub fn look(&mut self, look: &Look<'_>) -> Vec<Line> {
-        self.follow_members(look);
-        match &look.state.members[..] {
+    pub fn update(&mut self, sample: &RaftSample<'_>) -> Vec<Line> {
+        self.check_membership(sample);
+        match &sample.state.members[..] {
             // Nobody has to be told that a node alone leads itself.
-            [own] if look.state.role == Role::Leader => {
+            [own] if sample.state.role == Role::Leader => {
                 self.leader = Some(Leader {
                     id: own.member.id,
                     address: own.member.address.clone(),
-                    term: look.state.term,
-                    heard_ms: look.now_ms,
+                    term: sample.state.term,
+                    contact_ms: sample.now_ms,
                 });
             }
             [] | [_] => {}
             _ => {
-                self.follow_leader(look);
-                self.follow_others(look);
+                self.check_leader(sample);
+                self.check_followers(sample);
             }
         }
         std::mem::take(&mut self.lines)
     }
 
-    fn tell(&mut self, text: String) {
+    fn info(&mut self, text: String) {
         self.lines.push(Line {
             is_warning: false,
             text,
@@ -120,8 +120,8 @@ impl EventLog {
         });
     }
 
-    fn follow_members(&mut self, look: &Look<'_>) {
-        let state = look.state;
+    fn check_membership(&mut self, sample: &RaftSample<'_>) {
+        let state = sample.state;
         let members = state.members.iter().map(|one| {
             let address = one.member.address.clone();
             (one.member.id, (address, one.is_voter))
@@ -132,7 +132,7 @@ impl EventLog {
         }
         self.joined_ms.retain(|id, _| now.contains_key(id));
         for id in now.keys() {
-            self.joined_ms.entry(*id).or_insert(look.now_ms);
+            self.joined_ms.entry(*id).or_insert(sample.now_ms);
         }
         let Some(before) = self.members.replace(now.clone()) else {
             return;
@@ -141,35 +141,35 @@ impl EventLog {
         if before.is_empty() {
             return;
         }
-        let voters = now.values().filter(|(_, votes)| *votes).count();
+        let voters = now.values().filter(|(_, is_voter)| *is_voter).count();
         let voters = format!("the cluster has {voters} voters");
-        for (id, (address, votes)) in &now {
+        for (id, (address, is_voter)) in &now {
             match before.get(id) {
-                None if *votes => self.tell(format!("{address} joined as a voter: {voters}")),
-                None => self.tell(format!("{address} joined as a learner")),
-                Some((was_at, _)) if was_at != address => {
-                    self.tell(format!("{was_at} changed its address to {address}"));
+                None if *is_voter => self.info(format!("{address} joined as a voter: {voters}")),
+                None => self.info(format!("{address} joined as a learner")),
+                Some((old_address, _)) if old_address != address => {
+                    self.info(format!("{old_address} changed its address to {address}"));
                 }
-                Some((_, voted)) if !voted && *votes => {
-                    self.tell(format!("{address} was promoted to voter: {voters}"));
+                Some((_, was_voter)) if !was_voter && *is_voter => {
+                    self.info(format!("{address} was promoted to voter: {voters}"));
                 }
-                Some((_, voted)) if *voted && !votes => {
-                    self.tell(format!("{address} was demoted to learner: {voters}"));
+                Some((_, was_voter)) if *was_voter && !is_voter => {
+                    self.info(format!("{address} was demoted to learner: {voters}"));
                 }
                 Some(_) => {}
             }
         }
-        let gone = before.iter().filter(|(id, _)| !now.contains_key(id));
-        for (_, (address, _)) in gone {
-            self.tell(format!("{address} was removed: {voters}"));
+        let removed = before.iter().filter(|(id, _)| !now.contains_key(id));
+        for (_, (address, _)) in removed {
+            self.info(format!("{address} was removed: {voters}"));
         }
     }
 
-    fn follow_leader(&mut self, look: &Look<'_>) {
-        let Look { state, now_ms, .. } = *look;
-        let leads = state.role == Role::Leader;
+    fn check_leader(&mut self, sample: &RaftSample<'_>) {
+        let RaftSample { state, now_ms, .. } = *sample;
+        let is_leader = state.role == Role::Leader;
         // A follower has a quorum while it hears its leader.
-        let leader = match leads {
+        let leader = match is_leader {
             true => Some(state.node_id),
             false => state.leader.filter(|_| state.has_quorum),
         };
@@ -183,7 +183,7 @@ impl EventLog {
                         format!(
                             ": the previous leader {} {}",
                             last.address,
-                            silence(look, last.id)
+                            unreachable_reason(sample, last.id)
                         )
                     }
                     _ => String::new(),
@@ -192,17 +192,17 @@ impl EventLog {
             }
             return;
         };
-        let without_ms = self.since_ms[0]
+        let leaderless_ms = self.since_ms[0]
             .take()
             .map(|since_ms| now_ms.saturating_sub(since_ms));
-        let heard_ms = now_ms.saturating_sub(member.last_contact_ms.unwrap_or(0));
+        let contact_ms = now_ms.saturating_sub(member.last_contact_ms.unwrap_or(0));
         let is_same = |last: &Leader| (last.id, last.term) == (member.member.id, state.term);
         if let Some(last) = self.leader.as_mut().filter(|last| is_same(last)) {
-            last.heard_ms = heard_ms;
+            last.contact_ms = contact_ms;
             if std::mem::take(&mut self.is_leaderless) {
-                let after = lasted(without_ms.unwrap_or(0));
+                let after = format_duration(leaderless_ms.unwrap_or(0));
                 let name = name(state, member.member.id);
-                self.tell(format!(
+                self.info(format!(
                     "{name} is still the leader, after {after} without a leader"
                 ));
             }
@@ -212,148 +212,164 @@ impl EventLog {
             id: member.member.id,
             address: member.member.address.clone(),
             term: state.term,
-            heard_ms,
+            contact_ms,
         };
         self.is_leaderless = false;
-        let why = self
+        let reason = self
             .leader
             .replace(now)
-            .map(|last| self.why(look, &last, member.member.id));
+            .map(|last| self.election_reason(sample, &last, member.member.id));
         let name = name(state, member.member.id);
-        let (term, why) = (shown_term(state.term), why.unwrap_or_default());
-        self.tell(format!("leader elected: {name} in term {term}{why}"));
+        let (term, reason) = (display_term(state.term), reason.unwrap_or_default());
+        self.info(format!("leader elected: {name} in term {term}{reason}"));
     }
 
     /// Why `last` leads no more.
-    fn why(&self, look: &Look<'_>, last: &Leader, next: u64) -> String {
+    fn election_reason(&self, sample: &RaftSample<'_>, last: &Leader, next: u64) -> String {
         if last.id == next {
             return ", re-elected".to_string();
         }
-        if last.id == look.state.node_id {
+        if last.id == sample.state.node_id {
             return ", replacing this node".to_string();
         }
-        let silent_ms = look.now_ms.saturating_sub(last.heard_ms);
-        let why = match (look.is_connected)(last.id) {
+        let silent_ms = sample.now_ms.saturating_sub(last.contact_ms);
+        let reason = match (sample.is_connected)(last.id) {
             // Nobody is elected beside a leader that is heard.
             true if silent_ms < self.lease_ms * 2 / 3 => "transferred leadership".to_string(),
-            true => format!("did not respond for {}", lasted(silent_ms)),
+            true => format!("did not respond for {}", format_duration(silent_ms)),
             false => "closed its connections".to_string(),
         };
-        format!(", replacing {}, which {why}", last.address)
+        format!(", replacing {}, which {reason}", last.address)
     }
 
     /// What only the leader knows.
-    fn follow_others(&mut self, look: &Look<'_>) {
-        let Look { state, now_ms, .. } = *look;
+    fn check_followers(&mut self, sample: &RaftSample<'_>) {
+        let RaftSample { state, now_ms, .. } = *sample;
         if state.role != Role::Leader {
             self.since_ms[1] = None;
-            self.ends.clear();
-            self.troubles.retain(|_| false);
+            self.last_indexes.clear();
+            self.conditions.retain(|_| false);
             return;
         }
         let since_ms = *self.since_ms[1].get_or_insert(now_ms);
         // The others are given the time to answer a new leader, and a new one that to answer at all.
-        let is_soon = |since_ms: u64| now_ms.saturating_sub(since_ms) < 2 * self.lease_ms;
-        if is_soon(since_ms) {
+        let is_recent = |since_ms: u64| now_ms.saturating_sub(since_ms) < 2 * self.lease_ms;
+        if is_recent(since_ms) {
             return;
         }
         let joined_ms = &self.joined_ms;
-        let is_new = |id: u64| joined_ms.get(&id).is_some_and(|at_ms| is_soon(*at_ms));
+        let is_new = |id: u64| joined_ms.get(&id).is_some_and(|at_ms| is_recent(*at_ms));
         let others = state.members.iter();
         let others = others.filter(|one| one.member.id != state.node_id && !is_new(one.member.id));
         let others: Vec<&MemberState> = others.collect();
         let is_member = |id: &u64| state.members.iter().any(|one| one.member.id == *id);
-        self.troubles.retain(|trouble| match trouble {
+        self.conditions.retain(|condition| match condition {
             Condition::NoMajority => true,
-            Condition::Gone(id) | Condition::Behind(id) => is_member(id),
+            Condition::Unreachable(id) | Condition::Lagging(id) => is_member(id),
         });
-        self.note_end(state.last_index.unwrap_or(0), now_ms);
+        self.record_last_index(state.last_index.unwrap_or(0), now_ms);
         for other in others {
-            let is_there = other.is_reachable && (look.is_connected)(other.member.id);
-            self.follow_one(look, other, is_there);
+            let is_reachable = other.is_reachable && (sample.is_connected)(other.member.id);
+            self.check_follower(sample, other, is_reachable);
         }
         match self
-            .troubles
-            .follow(Condition::NoMajority, !state.has_quorum, now_ms)
+            .conditions
+            .update(Condition::NoMajority, !state.has_quorum, now_ms)
         {
-            Some(Transition::Begins { untold }) => {
+            Some(Transition::Started { suppressed }) => {
                 let voters = state.members.iter().filter(|one| one.is_voter);
                 let text = format!(
                     "quorum lost: no majority of the {} voters is reachable; writes are blocked",
                     voters.count()
                 );
-                self.warn(text + &before(untold));
+                self.warn(text + &suppressed_suffix(suppressed));
             }
-            Some(Transition::Ends { after_ms }) => {
-                self.tell(format!("quorum restored after {}", lasted(after_ms)));
+            Some(Transition::Ended { after_ms }) => {
+                self.info(format!(
+                    "quorum restored after {}",
+                    format_duration(after_ms)
+                ));
             }
             Some(Transition::Repeated { times }) => {
-                self.warn(format!("quorum lost {} within a minute", again(times)));
+                self.warn(format!(
+                    "quorum lost {} within a minute",
+                    format_repeats(times)
+                ));
             }
             None => {}
         }
     }
 
-    fn follow_one(&mut self, look: &Look<'_>, other: &MemberState, is_there: bool) {
-        let (id, address, now_ms) = (other.member.id, &other.member.address, look.now_ms);
-        match self.troubles.follow(Condition::Gone(id), !is_there, now_ms) {
-            Some(Transition::Begins { untold }) => {
-                let why = silence(look, id);
+    fn check_follower(&mut self, sample: &RaftSample<'_>, other: &MemberState, is_reachable: bool) {
+        let (id, address, now_ms) = (other.member.id, &other.member.address, sample.now_ms);
+        match self
+            .conditions
+            .update(Condition::Unreachable(id), !is_reachable, now_ms)
+        {
+            Some(Transition::Started { suppressed }) => {
+                let reason = unreachable_reason(sample, id);
                 self.warn(format!(
-                    "{address} is unreachable: it {why}{}",
-                    before(untold)
+                    "{address} is unreachable: it {reason}{}",
+                    suppressed_suffix(suppressed)
                 ));
             }
-            Some(Transition::Ends { after_ms }) => {
-                self.tell(format!(
+            Some(Transition::Ended { after_ms }) => {
+                self.info(format!(
                     "{address} is reachable again after {}",
-                    lasted(after_ms)
+                    format_duration(after_ms)
                 ));
             }
             Some(Transition::Repeated { times }) => {
                 self.warn(format!(
                     "{address} was unreachable {} within a minute",
-                    again(times)
+                    format_repeats(times)
                 ));
             }
             None => {}
         }
-        let has = other.matched_index.unwrap_or(0);
-        let was_behind = self.troubles.since_ms(&Condition::Behind(id)).is_some();
-        let age_ms = if was_behind { CAUGHT_UP_MS } else { BEHIND_MS };
-        let lacks = is_there
+        let matched = other.matched_index.unwrap_or(0);
+        let was_lagging = self.conditions.since_ms(&Condition::Lagging(id)).is_some();
+        let age_ms = if was_lagging {
+            CAUGHT_UP_MS
+        } else {
+            LAGGING_MS
+        };
+        let lag = is_reachable
             && self
-                .end_before(now_ms.saturating_sub(age_ms))
-                .is_some_and(|end| has < end);
-        match self.troubles.follow(Condition::Behind(id), lacks, now_ms) {
-            Some(Transition::Begins { .. }) => {
-                let lacks = look.state.last_index.unwrap_or(0).saturating_sub(has);
-                self.tell(format!(
-                    "{address} is lagging by {lacks} entries and catching up"
+                .last_index_at(now_ms.saturating_sub(age_ms))
+                .is_some_and(|end| matched < end);
+        match self.conditions.update(Condition::Lagging(id), lag, now_ms) {
+            Some(Transition::Started { .. }) => {
+                let lag = sample.state.last_index.unwrap_or(0).saturating_sub(matched);
+                self.info(format!(
+                    "{address} is lagging by {lag} entries and catching up"
                 ));
             }
-            Some(Transition::Ends { after_ms }) if is_there => {
-                self.tell(format!("{address} caught up after {}", lasted(after_ms)));
+            Some(Transition::Ended { after_ms }) if is_reachable => {
+                self.info(format!(
+                    "{address} caught up after {}",
+                    format_duration(after_ms)
+                ));
             }
             _ => {}
         }
     }
 
-    fn note_end(&mut self, end: u64, now_ms: u64) {
-        self.ends.push_back((now_ms, end));
-        let is_old = |(at_ms, _): &(u64, u64)| now_ms.saturating_sub(*at_ms) > BEHIND_MS;
+    fn record_last_index(&mut self, end: u64, now_ms: u64) {
+        self.last_indexes.push_back((now_ms, end));
+        let is_old = |(at_ms, _): &(u64, u64)| now_ms.saturating_sub(*at_ms) > LAGGING_MS;
         // One that is old enough stays.
-        while self.ends.get(1).is_some_and(is_old) {
-            self.ends.pop_front();
+        while self.last_indexes.get(1).is_some_and(is_old) {
+            self.last_indexes.pop_front();
         }
     }
 
     /// Where the log ended at a moment; `None` where that is not known.
-    fn end_before(&self, at_ms: u64) -> Option<u64> {
+    fn last_index_at(&self, at_ms: u64) -> Option<u64> {
         let before = self
-            .ends
+            .last_indexes
             .iter()
-            .take_while(|(noted_ms, _)| *noted_ms <= at_ms);
+            .take_while(|(recorded_ms, _)| *recorded_ms <= at_ms);
         before.last().map(|(_, end)| *end)
     }
 }
@@ -368,15 +384,15 @@ fn name(state: &State, id: u64) -> String {
 }
 
 /// Why a member is not heard.
-fn silence(look: &Look<'_>, id: u64) -> &'static str {
-    match (look.is_connected)(id) {
+fn unreachable_reason(sample: &RaftSample<'_>, id: u64) -> &'static str {
+    match (sample.is_connected)(id) {
         true => "is not responding",
         false => "closed its connections, or the network dropped them",
     }
 }
 
-fn before(untold: u32) -> String {
-    match untold {
+fn suppressed_suffix(suppressed: u32) -> String {
+    match suppressed {
         0 => String::new(),
         1 => " (once before, within a minute)".to_string(),
         times => format!(" ({times} times before, within a minute)"),
@@ -384,7 +400,7 @@ fn before(untold: u32) -> String {
 }
 
 /// How long something took, for people.
-pub fn lasted(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
         10_000..120_000 => format!("{} s", ms / 1000),

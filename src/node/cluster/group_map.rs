@@ -17,8 +17,8 @@ use bytes::{Buf, BufMut};
 
 use crate::catalog::{Decision, Handover};
 use crate::clock;
-use crate::limits::GROUP_SILENT_MS;
-use crate::raft::{EPOCH_MAX, Member, Split, epoch_of, shown_term, term_in};
+use crate::limits::GROUP_DOWN_AFTER_MS;
+use crate::raft::{EPOCH_MAX, Member, Split, display_term, epoch_of, term_in};
 use crate::slot::SlotRange;
 
 use super::topology::GroupView;
@@ -45,20 +45,20 @@ impl GroupMap {
     }
 
     /// Adds both sides of a split, if they are new.
-    pub fn note_split(&mut self, split: &Split) {
+    pub fn record_split(&mut self, split: &Split) {
         self.merge(GroupView {
             epoch: split.parent_epoch,
-            ..unheard(split.parent, &split.staying)
+            ..unreported(split.parent, &split.staying)
         });
         self.merge(GroupView {
             epoch: split.epoch.unwrap_or(split.parent_epoch),
             is_undecided: split.epoch.is_some(),
-            ..unheard(split.group, &split.leaving)
+            ..unreported(split.group, &split.leaving)
         });
     }
 
     /// Keeps or removes each undecided group, once there is a `decision` on it.
-    pub fn settle(&mut self, decision: impl Fn(Handover) -> Option<Decision>) {
+    pub fn apply_decisions(&mut self, decision: impl Fn(Handover) -> Option<Decision>) {
         let before = self.groups.len();
         self.groups.retain(|id, (group, _)| {
             let handover = Handover {
@@ -73,7 +73,7 @@ impl GroupMap {
     }
 
     /// Empties the map if the first group is all that an aborted split has left in it.
-    pub fn forget_sole_group(&mut self) {
+    pub fn clear_if_single_group(&mut self) {
         if self.ids().eq([0]) {
             self.groups.clear();
             self.changes += 1;
@@ -88,14 +88,14 @@ impl GroupMap {
         let is_new = known
             .as_ref()
             .is_none_or(|known| rank(known) < rank(&report));
-        let is_younger = |known: GroupView| {
+        let is_newer = |known: GroupView| {
             let age_ms = report.age_ms.filter(|_| report.leader_id.is_some());
             rank(&known) == rank(&report)
                 && age_ms.is_some_and(|age_ms| known.age_ms.is_none_or(|known| age_ms <= known))
         };
-        if is_new || known.is_some_and(is_younger) {
+        if is_new || known.is_some_and(is_newer) {
             self.changes += u64::from(is_new);
-            self.groups.insert(id, (report, clock::steady_ms()));
+            self.groups.insert(id, (report, clock::monotonic_ms()));
         }
     }
 
@@ -128,7 +128,7 @@ impl GroupMap {
     }
 
     /// Node `leader` has turned out not to lead group `id`, or cannot be reached.
-    pub fn depose(&mut self, id: u16, leader: u64) {
+    pub fn invalidate_leader(&mut self, id: u16, leader: u64) {
         if let Some((group, _)) = self.groups.get_mut(&id) {
             group.leader_id.take_if(|known| *known == leader);
         }
@@ -147,12 +147,12 @@ impl GroupMap {
     /// The leader of a group, if it was heard of lately.
     pub fn leader(&self, id: u16) -> Option<&MemberView> {
         let (group, since_ms) = self.groups.get(&id)?;
-        let age_ms = group.age_ms? + clock::steady_ms().saturating_sub(*since_ms);
-        group.leader().filter(|_| age_ms < GROUP_SILENT_MS)
+        let age_ms = group.age_ms? + clock::monotonic_ms().saturating_sub(*since_ms);
+        group.leader().filter(|_| age_ms < GROUP_DOWN_AFTER_MS)
     }
 
     /// Whether a group has ever been heard of with a leader. Its fork entry is committed then.
-    pub fn has_led(&self, id: u16) -> bool {
+    pub fn has_had_leader(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.age_ms.is_some())
     }
@@ -185,10 +185,13 @@ impl GroupMap {
     pub fn report(&self, id: u16) -> Option<GroupView> {
         let (group, since_ms) = self.groups.get(&id)?;
         let mut group = group.clone();
-        let held_ms = clock::steady_ms().saturating_sub(*since_ms);
+        let held_ms = clock::monotonic_ms().saturating_sub(*since_ms);
         group.age_ms = group.age_ms.map(|age_ms| age_ms + held_ms);
         group.slots.end = group.slots.end.min(self.route(id).end);
-        if group.age_ms.is_some_and(|age_ms| age_ms >= GROUP_SILENT_MS) {
+        if group
+            .age_ms
+            .is_some_and(|age_ms| age_ms >= GROUP_DOWN_AFTER_MS)
+        {
             group.leader_id = None;
         }
         Some(group)
@@ -201,10 +204,10 @@ impl GroupMap {
     /// The map without what changes from moment to moment: what a node keeps across restarts.
     pub fn seeds(&self) -> Vec<u8> {
         let seed = |(id, (group, _)): (&u16, &(GroupView, u64))| GroupView {
-            members: group.members.iter().map(at_rest).collect(),
+            members: group.members.iter().map(without_volatile_fields).collect(),
             epoch: group.epoch,
             is_undecided: group.is_undecided,
-            ..unheard(*id, &[])
+            ..unreported(*id, &[])
         };
         encode(&self.groups.iter().map(seed).collect::<Vec<_>>())
     }
@@ -212,17 +215,17 @@ impl GroupMap {
     /// Merges encoded reports. Returns false if they cannot be read.
     pub fn merge_encoded(&mut self, bytes: &[u8]) -> bool {
         let reports = decode(bytes);
-        let is_read = reports.is_some();
+        let is_valid = reports.is_some();
         reports
             .into_iter()
             .flatten()
             .for_each(|one| self.merge(one));
-        is_read
+        is_valid
     }
 }
 
 /// A group of which only the members are known.
-fn unheard(id: u16, members: &[Member]) -> GroupView {
+fn unreported(id: u16, members: &[Member]) -> GroupView {
     let member = |member: &Member| MemberView {
         id: member.id,
         address: address_of(member),
@@ -243,7 +246,7 @@ fn unheard(id: u16, members: &[Member]) -> GroupView {
     }
 }
 
-fn at_rest(member: &MemberView) -> MemberView {
+fn without_volatile_fields(member: &MemberView) -> MemberView {
     MemberView {
         reachable: true,
         matched_index: None,
@@ -302,7 +305,7 @@ fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
             slots,
             epoch: epoch_of(term),
             is_undecided: false,
-            term: shown_term(term),
+            term: display_term(term),
             leader_id: Some(number()?).filter(|id| *id != 0),
             keys: number()?,
             bytes: number()?,
@@ -342,8 +345,8 @@ pub(in crate::node) mod tests {
     use super::*;
 
     /// A report of the group that serves `slots`, whose only member `leader` leads it.
-    pub fn led(slots: std::ops::Range<u16>, leader: u64, age_ms: u64) -> GroupView {
-        let mut group = unheard(
+    pub fn group_led_by(slots: std::ops::Range<u16>, leader: u64, age_ms: u64) -> GroupView {
+        let mut group = unreported(
             slots.start,
             &[Member::new(leader, format!("10.0.1.{leader}:7000"))],
         );
@@ -352,17 +355,17 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn the_younger_report_counts_and_a_silent_group_has_no_leader() {
+    fn newer_report_wins_and_stale_report_has_no_leader() {
         let mut map = GroupMap::default();
         let leader = |map: &GroupMap| map.leader(0).map(|leader| leader.id);
-        map.merge(led(0..100, 1, GROUP_SILENT_MS));
-        assert!(map.has_led(0) && leader(&map).is_none());
-        map.merge(led(0..100, 2, 100));
-        map.merge(led(0..100, 3, 2000));
+        map.merge(group_led_by(0..100, 1, GROUP_DOWN_AFTER_MS));
+        assert!(map.has_had_leader(0) && leader(&map).is_none());
+        map.merge(group_led_by(0..100, 2, 100));
+        map.merge(group_led_by(0..100, 3, 2000));
         assert_eq!(leader(&map), Some(2));
-        map.depose(0, 3);
+        map.invalidate_leader(0, 3);
         assert_eq!(leader(&map), Some(2));
-        map.depose(0, 2);
+        map.invalidate_leader(0, 2);
         assert_eq!(leader(&map), None);
     }
 
@@ -371,12 +374,12 @@ pub(in crate::node) mod tests {
         let mut map = GroupMap::default();
         map.merge(GroupView {
             epoch: 100,
-            ..led(0..100, 1, 2000)
+            ..group_led_by(0..100, 1, 2000)
         });
         let mut restarted = GroupMap::default();
         assert!(restarted.merge_encoded(&map.seeds()));
         for map in [&mut map, &mut restarted] {
-            map.merge(led(0..100, 2, 0));
+            map.merge(group_led_by(0..100, 2, 0));
             assert_eq!(
                 map.members().map(|(_, one)| one.id).collect::<Vec<_>>(),
                 [1]
@@ -385,39 +388,39 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn an_undecided_group_is_routed_to_but_not_passed_on() {
+    fn undecided_group_is_routed_to_but_not_gossiped() {
         for (decision, ids) in [
             (Decision::Given, vec![0, 100]),
             (Decision::Aborted, vec![0]),
         ] {
             let mut map = GroupMap::default();
-            map.merge(led(0..100, 1, 0));
+            map.merge(group_led_by(0..100, 1, 0));
             map.merge(GroupView {
                 is_undecided: true,
-                ..unheard(100, &[])
+                ..unreported(100, &[])
             });
-            let passed_on = |map: &GroupMap| {
+            let gossiped = |map: &GroupMap| {
                 let reports = decode(&encode(&map.reports())).unwrap();
                 reports
                     .iter()
                     .map(|one| one.slots.start)
                     .collect::<Vec<_>>()
             };
-            map.settle(|_| None);
-            assert_eq!((map.route(200).start, passed_on(&map)), (100, vec![0]));
-            map.settle(|_| Some(decision));
-            assert_eq!((map.ids().collect(), passed_on(&map)), (ids.clone(), ids));
+            map.apply_decisions(|_| None);
+            assert_eq!((map.route(200).start, gossiped(&map)), (100, vec![0]));
+            map.apply_decisions(|_| Some(decision));
+            assert_eq!((map.ids().collect(), gossiped(&map)), (ids.clone(), ids));
         }
     }
 
     #[test]
     fn a_slot_goes_to_the_nearest_known_group() {
         let mut map = GroupMap::default();
-        map.merge(led(0..100, 1, 0));
-        map.merge(led(9000..16384, 2, 0));
+        map.merge(group_led_by(0..100, 1, 0));
+        map.merge(group_led_by(9000..16384, 2, 0));
         assert!(map.has_gap());
         assert_eq!(map.route(5000).to_string(), "0-8999");
-        map.merge(led(100..16384, 3, 0));
+        map.merge(group_led_by(100..16384, 3, 0));
         assert!(!map.has_gap());
         assert_eq!(
             [0, 100, 9000].map(|id| map.may_overlap(id)),
@@ -430,8 +433,8 @@ pub(in crate::node) mod tests {
     #[test]
     fn reports_survive_their_encoding_and_truncated_ones_are_refused() {
         let groups = [
-            led(0..100, 1, 7),
-            unheard(100, &[Member::new(2, "[::1]:1@9")]),
+            group_led_by(0..100, 1, 7),
+            unreported(100, &[Member::new(2, "[::1]:1@9")]),
         ];
         let bytes = encode(&groups);
         assert_eq!(decode(&bytes).unwrap(), groups);

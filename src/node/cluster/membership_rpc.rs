@@ -23,8 +23,8 @@ use crate::log::Position;
 use crate::raft::{Member, PeerHandler};
 
 use super::bootstrap::PROMISE;
-use super::membership::{Cluster, NotChanged, Preference};
-use super::removal::BELONGS;
+use super::membership::{ChangeFailure, Cluster, JoinOptions};
+use super::removal::IS_MEMBER;
 use super::rpc;
 
 pub const HELLO: u8 = 3;
@@ -34,21 +34,21 @@ pub const CHANGE: u8 = 5;
 pub const LOG_END: u8 = 9;
 
 /// A node's reply to `hello`.
-pub struct Introduction {
+pub struct HelloResponse {
     pub node_id: u64,
     /// It belongs to some cluster, this one or another.
     pub is_member: bool,
     /// 0: it does not know.
     pub cluster_id: u64,
     /// The newest version of a cluster that it speaks.
-    pub speaks: u16,
+    pub supported_version: u16,
     pub is_witness: bool,
     pub zone: String,
 }
 
-impl Introduction {
+impl HelloResponse {
     /// The node as a member at `address`.
-    pub fn at(&self, address: &NodeAddress) -> Member {
+    pub fn to_member(&self, address: &NodeAddress) -> Member {
         Member {
             id: self.node_id,
             address: address.to_string(),
@@ -59,15 +59,15 @@ impl Introduction {
 }
 
 /// Who a node is, as its answer says.
-pub fn introduction(answer: &[u8]) -> Option<Introduction> {
-    let mut answer = rpc::done(answer)?;
-    Some(Introduction {
-        node_id: answer.try_get_u64_le().ok()?,
-        is_member: answer.try_get_u8().ok()? != 0,
-        cluster_id: answer.try_get_u64_le().ok()?,
-        speaks: answer.try_get_u16_le().ok()?,
-        is_witness: answer.try_get_u8().ok()? != 0,
-        zone: String::from_utf8(answer.to_vec()).ok()?,
+pub fn decode_hello(response: &[u8]) -> Option<HelloResponse> {
+    let mut response = rpc::parse_ok(response)?;
+    Some(HelloResponse {
+        node_id: response.try_get_u64_le().ok()?,
+        is_member: response.try_get_u8().ok()? != 0,
+        cluster_id: response.try_get_u64_le().ok()?,
+        supported_version: response.try_get_u16_le().ok()?,
+        is_witness: response.try_get_u8().ok()? != 0,
+        zone: String::from_utf8(response.to_vec()).ok()?,
     })
 }
 
@@ -79,8 +79,8 @@ pub struct LogEnd {
     pub withholds_vote: bool,
 }
 
-pub fn log_end(answer: &[u8]) -> Option<LogEnd> {
-    let (numbers, flag) = answer.as_chunks::<8>();
+pub fn decode_log_end(response: &[u8]) -> Option<LogEnd> {
+    let (numbers, flag) = response.as_chunks::<8>();
     let position = match *numbers {
         [] => None,
         [term, leader, index] => Some(Position {
@@ -105,17 +105,17 @@ const KEEPS_ROLE: u8 = 8;
 const REPEATS_JOIN: u8 = 16;
 
 /// The request of a node that asks to be admitted.
-pub fn candidacy(node: &Member, is_new: bool, preference: Preference) -> Bytes {
+pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) -> Bytes {
     let flags = [
         (is_new, NEW),
         (node.is_witness, WITNESS),
-        (preference.names_group, NAMES_GROUP),
-        (preference.keeps_role, KEEPS_ROLE),
-        (preference.repeats_join, REPEATS_JOIN),
+        (options.names_group, NAMES_GROUP),
+        (options.keeps_role, KEEPS_ROLE),
+        (options.repeats_join, REPEATS_JOIN),
     ];
-    let flags = flags.into_iter().filter(|(is_so, _)| *is_so);
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set);
     let mut request = BytesMut::new();
-    request.put_u8(if preference.is_learner {
+    request.put_u8(if options.is_learner {
         ADMIT_LEARNER
     } else {
         ADMIT
@@ -129,7 +129,7 @@ pub fn candidacy(node: &Member, is_new: bool, preference: Preference) -> Bytes {
 }
 
 /// Who asks to be admitted, and whether it has begun without data.
-pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool, Preference)> {
+pub(super) fn decode_join_request(request: &[u8]) -> Option<(Member, bool, JoinOptions)> {
     let (id, rest) = request.get(1..)?.split_first_chunk::<8>()?;
     let ([flags, length], rest) = rest.split_first_chunk::<2>()?;
     let (zone, address) = rest.split_at_checked(usize::from(*length))?;
@@ -140,13 +140,13 @@ pub(super) fn candidate(request: &[u8]) -> Option<(Member, bool, Preference)> {
         zone: String::from_utf8(zone.to_vec()).ok()?,
         is_witness: flags & WITNESS != 0,
     };
-    let preference = Preference {
+    let options = JoinOptions {
         names_group: flags & NAMES_GROUP != 0,
         is_learner: request[0] == ADMIT_LEARNER,
         keeps_role: flags & KEEPS_ROLE != 0,
         repeats_join: flags & REPEATS_JOIN != 0,
     };
-    Some((node, flags & NEW != 0, preference))
+    Some((node, flags & NEW != 0, options))
 }
 
 /// Handles the peers' RPCs.
@@ -158,67 +158,65 @@ impl PeerHandler for MembershipRpc {
         match request.first() {
             Some(&HELLO) => {
                 let state = cluster.rpc.group.state();
-                let mut answer = BytesMut::from(&rpc::ok()[..]);
-                answer.put_u64_le(cluster.own.id);
-                answer.put_u8((!state.members.is_empty()).into());
-                answer.put_u64_le(cluster.cluster_id.announced());
-                answer.put_u16_le(version::spoken());
-                answer.put_u8(cluster.own.is_witness.into());
-                answer.put_slice(cluster.own.zone.as_bytes());
-                Box::pin(async move { Ok(answer.freeze()) })
+                let mut response = BytesMut::from(&rpc::ok()[..]);
+                response.put_u64_le(cluster.local.id);
+                response.put_u8((!state.members.is_empty()).into());
+                response.put_u64_le(cluster.cluster_id.announced());
+                response.put_u16_le(version::supported());
+                response.put_u8(cluster.local.is_witness.into());
+                response.put_slice(cluster.local.zone.as_bytes());
+                Box::pin(async move { Ok(response.freeze()) })
             }
             Some(&LOG_END) => {
                 if request.get(1) == Some(&1) {
-                    cluster.note_peer_withholds();
+                    cluster.record_peer_withholds();
                 }
-                let mut answer = BytesMut::from(&rpc::ok()[..]);
+                let mut response = BytesMut::from(&rpc::ok()[..]);
                 if let Some(end) = cluster.rpc.group.log_end() {
-                    answer.put_u64_le(end.term);
-                    answer.put_u64_le(end.leader);
-                    answer.put_u64_le(end.index);
+                    response.put_u64_le(end.term);
+                    response.put_u64_le(end.leader);
+                    response.put_u64_le(end.index);
                 }
-                answer.put_u8(cluster.rpc.group.withholds_vote().into());
-                Box::pin(async move { Ok(answer.freeze()) })
+                response.put_u8(cluster.rpc.group.withholds_vote().into());
+                Box::pin(async move { Ok(response.freeze()) })
             }
-            Some(&BELONGS) => {
-                let answer = cluster.belongs(&request);
-                Box::pin(async move { Ok(answer) })
+            Some(&IS_MEMBER) => {
+                let response = cluster.handle_is_member(&request);
+                Box::pin(async move { Ok(response) })
             }
             Some(&ADMIT | &ADMIT_LEARNER) => Box::pin(async move {
-                Ok(match candidate(&request) {
-                    Some((node, is_new, preference)) => {
-                        cluster.admit(node, is_new, preference).await
-                    }
-                    None => rpc::text("truncated request"),
+                Ok(match decode_join_request(&request) {
+                    Some((node, is_new, options)) => cluster.admit(node, is_new, options).await,
+                    None => rpc::error("truncated request"),
                 })
             }),
             Some(&PROMISE) => Box::pin(async move {
-                let founder = request.get(1..9).and_then(|id| id.try_into().ok());
-                Ok(match founder.map(u64::from_le_bytes) {
-                    Some(founder) => cluster.promise(founder).await,
-                    None => rpc::text("truncated request"),
+                let candidate_id = request.get(1..9).and_then(|id| id.try_into().ok());
+                Ok(match candidate_id.map(u64::from_le_bytes) {
+                    Some(candidate_id) => cluster.promise(candidate_id).await,
+                    None => rpc::error("truncated request"),
                 })
             }),
             Some(&CHANGE) => Box::pin(async move {
-                let words = String::from_utf8_lossy(&request[1..]).into_owned();
+                let args = String::from_utf8_lossy(&request[1..]).into_owned();
                 if !cluster.rpc.group.is_leader() {
                     return Ok(rpc::not_leader(None));
                 }
-                Ok(match cluster.try_change(&words).await {
+                Ok(match cluster.try_change(&args).await {
                     Ok(()) => rpc::ok(),
-                    Err(NotChanged::NotNow) => rpc::not_leader(None),
-                    Err(NotChanged::Refused(error)) => rpc::text(&error.0),
+                    Err(ChangeFailure::Retryable) => rpc::not_leader(None),
+                    Err(ChangeFailure::Refused(error)) => rpc::error(&error.0),
                 })
             }),
             kind => {
-                let answer = match cluster
+                let response = match cluster
                     .partitioner()
                     .filter(|_| matches!(kind, Some(80..=89)))
                 {
                     Some(partitioner) => partitioner.call(request),
                     None => cluster.rpc.serve(from, &request),
                 };
-                Box::pin(async move { Ok(answer.await) })
+                Box::pin(async move { Ok(response.await) })
             }
         }
     }
@@ -229,33 +227,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_introduction_is_whole_or_none() {
-        let mut answer = rpc::ok().to_vec();
-        answer.extend(7u64.to_le_bytes());
-        answer.push(1);
-        answer.extend(9u64.to_le_bytes());
-        answer.extend(3u16.to_le_bytes());
-        answer.push(1);
-        let told = introduction(&answer).unwrap();
-        assert_eq!((told.node_id, told.is_member), (7, true));
-        assert_eq!((told.cluster_id, told.speaks), (9, 3));
-        assert!(told.is_witness && told.zone.is_empty());
-        for cut in 0..answer.len() {
-            assert!(introduction(&answer[..cut]).is_none(), "{cut}");
+    fn truncated_hello_response_is_rejected() {
+        let mut response = rpc::ok().to_vec();
+        response.extend(7u64.to_le_bytes());
+        response.push(1);
+        response.extend(9u64.to_le_bytes());
+        response.extend(3u16.to_le_bytes());
+        response.push(1);
+        let hello = decode_hello(&response).unwrap();
+        assert_eq!((hello.node_id, hello.is_member), (7, true));
+        assert_eq!((hello.cluster_id, hello.supported_version), (9, 3));
+        assert!(hello.is_witness && hello.zone.is_empty());
+        for len in 0..response.len() {
+            assert!(decode_hello(&response[..len]).is_none(), "{len}");
         }
-        assert!(introduction(&rpc::text("no")).is_none());
-        answer.extend(b"east");
-        assert_eq!(introduction(&answer).unwrap().zone, "east");
+        assert!(decode_hello(&rpc::error("no")).is_none());
+        response.extend(b"east");
+        assert_eq!(decode_hello(&response).unwrap().zone, "east");
     }
 
     #[test]
-    fn who_asks_for_a_place_says_what_it_is() {
+    fn join_request_round_trips() {
         let mut node = Member::new(7, "a:1");
         for (zone, is_witness, is_new) in [("", false, true), ("east", true, false)] {
             (node.zone, node.is_witness) = (zone.to_string(), is_witness);
-            let asked = candidacy(&node, is_new, Default::default());
+            let request = encode_join_request(&node, is_new, Default::default());
             assert_eq!(
-                candidate(&asked),
+                decode_join_request(&request),
                 Some((node.clone(), is_new, Default::default()))
             );
         }

@@ -5,25 +5,25 @@
 //!
 //! Not done here: Raft, and the connections between nodes (`crate::raft`).
 
+pub mod access_reports;
 pub mod acks;
 pub mod bootstrap;
+pub mod bootstrap_guard;
 mod change;
 pub mod cluster_id;
 pub mod conditions;
 pub mod digests;
 pub mod event_log;
-pub mod founding;
 pub mod group_map;
 pub mod membership;
 mod membership_rpc;
 mod presence;
+pub mod probe;
 pub mod raft_reply;
 mod removal;
 pub mod reply;
 pub mod rpc;
 pub mod sentinel;
-pub mod survey;
 pub mod topology;
-pub mod touches;
 pub mod view;
 pub mod withheld_vote;

@@ -6,7 +6,7 @@ use crate::node::raft_status::NodeStatus;
 use crate::raft::Role;
 use crate::resp::Reply;
 
-use super::reply::{digits, named, offset, text};
+use super::reply::{format_node_id, map_reply, offset, text};
 use super::view::{ClusterView, MemberView};
 
 /// `RAFT LEADER`
@@ -30,7 +30,7 @@ pub fn stats(view: &ClusterView, status: &NodeStatus) -> Reply<'static> {
 pub fn peers(view: &ClusterView) -> Reply<'static> {
     let number = |value: Option<u64>| value.map_or(Reply::Null, |value| Reply::Int(value as i64));
     let members = view.members.iter().map(|member| {
-        named([
+        map_reply([
             ("id", Reply::Int(member.id as i64)),
             ("address", text(member.address.to_string())),
             ("role", text(role_of(view, member))),
@@ -51,7 +51,7 @@ pub fn digest(view: &ClusterView) -> Reply<'static> {
         (Some(_), None) => "ok",
         (None, None) => "unknown",
     };
-    named([
+    map_reply([
         ("state", text(state)),
         (
             "agreed_index",
@@ -62,7 +62,7 @@ pub fn digest(view: &ClusterView) -> Reply<'static> {
 }
 
 /// What this node does.
-pub fn own_role(view: &ClusterView) -> String {
+pub fn local_role(view: &ClusterView) -> String {
     let is_witness = view.own().is_some_and(|own| own.is_witness);
     match view.role {
         Role::Follower if is_witness => "witness".to_string(),
@@ -73,7 +73,7 @@ pub fn own_role(view: &ClusterView) -> String {
 /// What a member does, as far as this node can tell.
 fn role_of(view: &ClusterView, member: &MemberView) -> String {
     match member {
-        _ if member.id == view.node_id => own_role(view),
+        _ if member.id == view.node_id => local_role(view),
         _ if Some(member.id) == view.leader_id => Role::Leader.to_string(),
         _ if member.voter && member.is_witness => "witness".to_string(),
         _ if member.voter => Role::Follower.to_string(),
@@ -94,8 +94,8 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
     let flag = |yes: bool| u8::from(yes).to_string();
     let mut fields: Fields = [
         ("node_id", view.node_id.to_string()),
-        ("cluster_id", digits(view.cluster_id)),
-        ("role", own_role(view)),
+        ("cluster_id", format_node_id(view.cluster_id)),
+        ("role", local_role(view)),
         (
             "zone",
             view.own().map_or_else(String::new, |own| own.zone.clone()),
@@ -127,13 +127,13 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
             "digest_mismatch",
             digest.mismatch.clone().unwrap_or_default(),
         ),
-        ("clock_skew_ms", status.troubles.clock_skew_ms.to_string()),
-        ("vote_withheld", flag(status.troubles.withholds_vote)),
+        ("clock_skew_ms", status.degraded.clock_skew_ms.to_string()),
+        ("vote_withheld", flag(status.degraded.withholds_vote)),
         ("failure", view.failure.clone().unwrap_or_default()),
     ]
     .map(|(name, value)| (format!("raft_{name}"), value))
     .into();
-    for (at, member) in view.members.iter().enumerate() {
+    for (index, member) in view.members.iter().enumerate() {
         let line = format!(
             "id={},address={},role={},reachable={},last_contact_ms={},matched_index={},zone={}",
             member.id,
@@ -144,7 +144,7 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
             number(member.matched_index),
             member.zone,
         );
-        fields.push((format!("raft_member{at}"), line));
+        fields.push((format!("raft_member{index}"), line));
     }
     fields
 }
@@ -163,7 +163,7 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
         let others: Vec<&MemberView> = others.filter(|member| member.reachable).collect();
         add("role", "master".into());
         add("connected_slaves", others.len().to_string());
-        for (at, member) in others.into_iter().enumerate() {
+        for (index, member) in others.into_iter().enumerate() {
             let line = format!(
                 "ip={},port={},state=online,offset={},lag={}",
                 member.address.host,
@@ -171,13 +171,13 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
                 offset(view, member),
                 member.last_contact_ms.unwrap_or(0) / 1000,
             );
-            add(&format!("slave{at}"), line);
+            add(&format!("slave{index}"), line);
         }
     } else {
         let leader = view.leader_id.and_then(|id| view.member(id));
         let address = leader.map(|leader| &leader.address);
         let is_up = view.leader().is_some();
-        let heard_s = leader
+        let last_io_s = leader
             .and_then(|leader| leader.last_contact_ms)
             .map_or("-1".to_string(), |ms| (ms / 1000).to_string());
         add("role", "slave".into());
@@ -193,20 +193,20 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
             "master_link_status",
             if is_up { "up" } else { "down" }.into(),
         );
-        add("master_last_io_seconds_ago", heard_s.clone());
+        add("master_last_io_seconds_ago", last_io_s.clone());
         add("master_sync_in_progress", "0".into());
         add("slave_read_repl_offset", view.indexes.last.to_string());
         add("slave_repl_offset", own_offset.to_string());
         if !is_up {
-            add("master_link_down_since_seconds", heard_s);
+            add("master_link_down_since_seconds", last_io_s);
         }
         add("slave_priority", "100".into());
         add("replica_announced", "1".into());
         add("connected_slaves", "0".into());
     }
     add("master_failover_state", "no-failover".into());
-    add("master_replid", digits(view.replication_id));
-    add("master_replid2", digits(0));
+    add("master_replid", format_node_id(view.replication_id));
+    add("master_replid2", format_node_id(0));
     add("master_repl_offset", own_offset.to_string());
     add("second_repl_offset", "-1".into());
     // The log is the backlog: what it still has can be sent to a follower that comes back.

@@ -17,35 +17,35 @@ use crate::rt;
 use super::membership::Cluster;
 use super::rpc;
 
-pub const BELONGS: u8 = 23;
+pub const IS_MEMBER: u8 = 23;
 
 /// How often a node looks whether it hears a leader.
-const LOOK_EVERY: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Says once why this node hears no leader, where the others know it. A node that has stopped is not kept by
 /// this.
 pub async fn watch(cluster: Weak<Cluster>) {
-    let mut told = None;
+    let mut logged = None;
     loop {
-        rt::sleep(LOOK_EVERY).await;
+        rt::sleep(CHECK_INTERVAL).await;
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
         let state = cluster.rpc.group.state();
         match state.role {
             Role::Down => return,
-            _ if state.has_quorum => told = None,
+            _ if state.has_quorum => logged = None,
             _ => {
-                let why = match cluster.why_estranged().await {
-                    None => cluster.what_nobody_has().await,
-                    why => why,
+                let reason = match cluster.removal_reason().await {
+                    None => cluster.witness_ahead_reason().await,
+                    reason => reason,
                 };
-                if let Some(text) = &why
-                    && why != told
+                if let Some(text) = &reason
+                    && reason != logged
                 {
                     tracing::warn!("{text}");
                 }
-                told = why.or(told);
+                logged = reason.or(logged);
             }
         }
     }
@@ -53,36 +53,36 @@ pub async fn watch(cluster: Weak<Cluster>) {
 
 impl Cluster {
     /// What the first of the others says that knows why this one hears no leader.
-    async fn why_estranged(&self) -> Option<String> {
-        let mut question = BytesMut::new();
-        question.put_u8(BELONGS);
-        question.put_u64_le(self.own.id);
-        question.put_u64_le(self.cluster_id.known());
-        let question = question.freeze();
+    async fn removal_reason(&self) -> Option<String> {
+        let mut request = BytesMut::new();
+        request.put_u8(IS_MEMBER);
+        request.put_u64_le(self.local.id);
+        request.put_u64_le(self.cluster_id.known());
+        let request = request.freeze();
         for member in self.rpc.group.state().members {
             let address = member.member.address.parse().ok();
-            let Some(mut asked) = address.filter(|address| *address != self.address) else {
+            let Some(mut peer) = address.filter(|address| *address != self.address) else {
                 continue;
             };
-            let mut answer = self.rpc.transport.call(&asked, question.clone()).await;
-            if let Some(leader) = answer.as_deref().ok().and_then(rpc::leader_named) {
-                answer = self.rpc.transport.call(&leader, question.clone()).await;
-                asked = leader;
+            let mut response = self.rpc.transport.call(&peer, request.clone()).await;
+            if let Some(leader) = response.as_deref().ok().and_then(rpc::redirect_target) {
+                response = self.rpc.transport.call(&leader, request.clone()).await;
+                peer = leader;
             }
-            let Ok(answer) = answer else {
+            let Ok(response) = response else {
                 continue;
             };
-            match (rpc::done(&answer), rpc::text_of(&answer)) {
+            match (rpc::parse_ok(&response), rpc::parse_error(&response)) {
                 (Some([0]), _) => {
-                    let own = &self.own.address;
+                    let local = &self.local.address;
                     return Some(format!(
-                        "this node was removed from the cluster, according to {asked}: add it again with RAFT \
-                         ADDPEER {own}"
+                        "this node was removed from the cluster, according to {peer}: add it again with RAFT \
+                         ADDPEER {local}"
                     ));
                 }
-                (_, Some(why)) => {
+                (_, Some(reason)) => {
                     return Some(format!(
-                        "{asked} {why}: to join it, start this node with an empty directory and --join {asked}"
+                        "{peer} {reason}: to join it, start this node with an empty directory and --join {peer}"
                     ));
                 }
                 _ => {}
@@ -92,22 +92,22 @@ impl Cluster {
     }
 
     /// Whether a witness knows of more than all who are there and have data, in words.
-    async fn what_nobody_has(&self) -> Option<String> {
+    async fn witness_ahead_reason(&self) -> Option<String> {
         let group = &self.rpc.group;
-        let (mut of_witness, mut of_others) = (None, None);
+        let (mut witness_end, mut data_end) = (None, None);
         for member in group.state().members {
             let member = member.member;
-            let end = match member.id == self.own.id {
+            let end = match member.id == self.local.id {
                 true => group.log_end(),
                 false => self.log_end_of(&member).await.flatten(),
             };
             match member.is_witness {
-                true => of_witness = of_witness.max(end.map(|end| (end, member.address))),
-                false => of_others = of_others.max(end),
+                true => witness_end = witness_end.max(end.map(|end| (end, member.address))),
+                false => data_end = data_end.max(end),
             }
         }
-        let (end, witness) = of_witness.filter(|(end, _)| Some(*end) > of_others)?;
-        let known = of_others.map_or(0, |end| end.index);
+        let (end, witness) = witness_end.filter(|(end, _)| Some(*end) > data_end)?;
+        let known = data_end.map_or(0, |end| end.index);
         Some(format!(
             "no reachable node can be elected: the witness {witness} has seen entries up to {}, but the \
              reachable data nodes only up to {known}. The rest is on an unreachable node; if that is \
@@ -116,24 +116,24 @@ impl Cluster {
         ))
     }
 
-    /// The answer to [`BELONGS`].
-    pub(super) fn belongs(&self, request: &[u8]) -> Bytes {
+    /// The answer to [`IS_MEMBER`].
+    pub(super) fn handle_is_member(&self, request: &[u8]) -> Bytes {
         let mut numbers = request.get(1..).unwrap_or_default();
         let (Ok(node), Ok(cluster)) = (numbers.try_get_u64_le(), numbers.try_get_u64_le()) else {
-            return rpc::text("cannot parse the membership query");
+            return rpc::error("cannot parse the membership query");
         };
-        let (group, own) = (&self.rpc.group, self.cluster_id.known());
+        let (group, local) = (&self.rpc.group, self.cluster_id.known());
         let state = group.state();
-        if own != 0 && cluster != 0 && own != cluster {
-            return rpc::text("belongs to another cluster now");
+        if local != 0 && cluster != 0 && local != cluster {
+            return rpc::error("belongs to another cluster now");
         }
-        if !group.is_leader() || !state.has_quorum || own != cluster {
+        if !group.is_leader() || !state.has_quorum || local != cluster {
             let leader = group.leader().filter(|_| state.has_quorum);
             return rpc::not_leader(leader.as_ref().map(|leader| &leader.address[..]));
         }
         let is_member = state.members.iter().any(|one| one.member.id == node);
-        let mut answer = BytesMut::from(&rpc::ok()[..]);
-        answer.put_u8(is_member.into());
-        answer.freeze()
+        let mut response = BytesMut::from(&rpc::ok()[..]);
+        response.put_u8(is_member.into());
+        response.freeze()
     }
 }

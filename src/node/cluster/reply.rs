@@ -37,7 +37,7 @@ pub enum ClusterQuery {
 
 impl ClusterQuery {
     /// The answer. `now_ms` is the Unix time in ms.
-    pub fn answer(
+    pub fn reply(
         self,
         view: &ClusterView,
         topology: &Topology,
@@ -57,15 +57,15 @@ impl ClusterQuery {
             ClusterQuery::ClusterNodes => {
                 Reply::Verbatim(shards().iter().map(|one| one.nodes(now_ms)).collect())
             }
-            ClusterQuery::ClusterMyId => text(digits(view.node_id)),
+            ClusterQuery::ClusterMyId => text(format_node_id(view.node_id)),
             ClusterQuery::ClusterMyShardId => text(format!(
                 "{:024x}{:016x}",
-                topology.own.slots.start, view.cluster_id
+                topology.local.slots.start, view.cluster_id
             )),
             ClusterQuery::ClusterLinks => links(view, now_ms),
             ClusterQuery::ClusterReplicas(id) => replicas_of(&shards(), id, now_ms),
             ClusterQuery::RaftLeader => super::raft_reply::leader(view),
-            ClusterQuery::RaftState => text(super::raft_reply::own_role(view)),
+            ClusterQuery::RaftState => text(super::raft_reply::local_role(view)),
             ClusterQuery::RaftStats => super::raft_reply::stats(view, status),
             ClusterQuery::RaftPeers => super::raft_reply::peers(view),
             ClusterQuery::RaftDigest => super::raft_reply::digest(view),
@@ -78,7 +78,7 @@ pub fn text(text: impl Into<String>) -> Reply<'static> {
     Reply::bulk_owned(text.into())
 }
 
-pub fn named<const N: usize>(fields: [(&str, Reply<'static>); N]) -> Reply<'static> {
+pub fn map_reply<const N: usize>(fields: [(&str, Reply<'static>); N]) -> Reply<'static> {
     Reply::Map(
         fields
             .into_iter()
@@ -88,15 +88,15 @@ pub fn named<const N: usize>(fields: [(&str, Reply<'static>); N]) -> Reply<'stat
 }
 
 /// An id as Redis writes those of nodes.
-pub fn digits(id: u64) -> String {
+pub fn format_node_id(id: u64) -> String {
     format!("{id:040x}")
 }
 
 /// The id that is written so.
-pub fn id_of(digits: &[u8]) -> Option<u64> {
+pub fn parse_node_id(digits: &[u8]) -> Option<u64> {
     let digits = std::str::from_utf8(digits).ok()?;
-    let is_one = digits.len() == 40 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let id = is_one.then(|| u128::from_str_radix(digits.trim_start_matches('0'), 16));
+    let is_valid = digits.len() == 40 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let id = is_valid.then(|| u128::from_str_radix(digits.trim_start_matches('0'), 16));
     u64::try_from(id?.ok()?).ok()
 }
 
@@ -153,12 +153,12 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
     let groups = topology.groups(view);
     let count = |group: &GroupView| group.slots.count();
     let others = topology.others.iter().filter(|one| one.leader_id.is_some());
-    let served = others.chain(view.has_quorum.then_some(&topology.own));
+    let served = others.chain(view.has_quorum.then_some(&topology.local));
     let (served, assigned) = (
         served.map(count).sum::<usize>(),
         groups.iter().map(count).sum::<usize>(),
     );
-    let is_ok = served == SLOTS && !topology.is_forming;
+    let is_ok = served == SLOTS && !topology.is_bootstrapping;
     let state = if is_ok { "ok" } else { "fail" };
     let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
     let epoch = groups.iter().map(|group| group.term).max().unwrap_or(0);
@@ -167,7 +167,7 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
     let entries = indexes.last.saturating_sub(indexes.purged);
     let leader = view
         .leader()
-        .map_or(String::new(), |leader| digits(leader.id));
+        .map_or(String::new(), |leader| format_node_id(leader.id));
     format!(
         "cluster_enabled:1\r\n\
          cluster_state:{state}\r\n\
@@ -190,11 +190,11 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
 }
 
 /// Where clients reach a member, as an entry of `CLUSTER SLOTS`.
-fn place(member: &MemberView) -> Reply<'static> {
+fn endpoint(member: &MemberView) -> Reply<'static> {
     Reply::Array(vec![
         text(&member.address.host),
         Reply::Int(i64::from(member.address.port)),
-        text(digits(member.id)),
+        text(format_node_id(member.id)),
         Reply::Map(Vec::new()),
     ])
 }
@@ -211,7 +211,7 @@ impl<'v> Shard<'v> {
     fn all(view: &'v ClusterView, topology: &Topology) -> Vec<Shard<'v>> {
         let shard = |group: GroupView| {
             let any = group.members_with_data().next();
-            let owner = match group.slots.start == topology.own.slots.start {
+            let owner = match group.slots.start == topology.local.slots.start {
                 true => {
                     let own = group.members_with_data().find(|one| one.id == view.node_id);
                     view.leader()
@@ -249,8 +249,8 @@ impl<'v> Shard<'v> {
     /// Its entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
     fn range(&self) -> Option<Reply<'static>> {
         let mut range = self.slots();
-        range.push(place(self.owner()?));
-        range.extend(self.replicas().filter(|one| one.reachable).map(place));
+        range.push(endpoint(self.owner()?));
+        range.extend(self.replicas().filter(|one| one.reachable).map(endpoint));
         Some(Reply::Array(range))
     }
 
@@ -268,8 +268,8 @@ impl<'v> Shard<'v> {
             } else {
                 "failed"
             };
-            named([
-                ("id", text(digits(member.id))),
+            map_reply([
+                ("id", text(format_node_id(member.id))),
                 ("port", Reply::Int(i64::from(member.address.port))),
                 ("ip", text(&member.address.host)),
                 ("endpoint", text(&member.address.host)),
@@ -282,7 +282,7 @@ impl<'v> Shard<'v> {
             ])
         });
         let nodes = Reply::Array(nodes.collect());
-        Some(named([
+        Some(map_reply([
             ("slots", Reply::Array(self.slots())),
             ("nodes", nodes),
         ]))
@@ -304,38 +304,38 @@ impl<'v> Shard<'v> {
 
     /// A member in the fields of Redis Cluster's configuration.
     fn node_line(&self, member: &MemberView, now_ms: u64) -> String {
-        let (owns, is_own) = (
+        let (is_owner, is_myself) = (
             Some(member.id) == self.owner_id,
             member.id == self.view.node_id,
         );
-        let myself = if is_own { "myself," } else { "" };
-        let role = if owns || member.is_witness {
+        let myself = if is_myself { "myself," } else { "" };
+        let role = if is_owner || member.is_witness {
             "master"
         } else {
             "slave"
         };
         let master = match self.owner_id {
-            Some(id) if !owns && !member.is_witness => digits(id),
+            Some(id) if !is_owner && !member.is_witness => format_node_id(id),
             _ => "-".to_string(),
         };
         // Of itself a node has no word, as in Redis.
-        let heard_ms = match member.last_contact_ms {
-            Some(ago_ms) if !is_own => now_ms.saturating_sub(ago_ms),
+        let pong_ms = match member.last_contact_ms {
+            Some(ago_ms) if !is_myself => now_ms.saturating_sub(ago_ms),
             _ => 0,
         };
         let (failed, link) = match self.is_up(member) {
             true => ("", "connected"),
             false => (",fail", "disconnected"),
         };
-        let slots = if owns {
+        let slots = if is_owner {
             format!(" {}", self.group.slots)
         } else {
             String::new()
         };
         let address = &member.address;
         format!(
-            "{} {}:{}@{} {myself}{role}{failed} {master} 0 {heard_ms} {} {link}{slots}",
-            digits(member.id),
+            "{} {}:{}@{} {myself}{role}{failed} {master} 0 {pong_ms} {} {link}{slots}",
+            format_node_id(member.id),
             address.host,
             address.port,
             address.peer_port,
@@ -351,9 +351,9 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
         let created_ms = now_ms.saturating_sub(link.age_ms);
         // What is to be sent is waited for only where there is something.
         let events = if link.queued_bytes > 0 { "rw" } else { "r" };
-        named([
+        map_reply([
             ("direction", text(direction)),
-            ("node", text(digits(link.node_id))),
+            ("node", text(format_node_id(link.node_id))),
             ("create-time", Reply::Int(created_ms as i64)),
             ("events", text(events)),
             ("send-buffer-allocated", Reply::count(link.room_bytes)),
@@ -365,8 +365,8 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
 
 /// `CLUSTER REPLICAS`: a line as of `CLUSTER NODES` for each.
 fn replicas_of(shards: &[Shard<'_>], id: Option<u64>, now_ms: u64) -> Reply<'static> {
-    let has = |shard: &&Shard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
-    let Some(shard) = shards.iter().find(has) else {
+    let has_member = |shard: &&Shard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
+    let Some(shard) = shards.iter().find(has_member) else {
         return Reply::Error(Error::fixed("ERR Unknown node"));
     };
     if shard.owner_id != id {

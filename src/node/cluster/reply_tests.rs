@@ -10,7 +10,7 @@ use super::*;
 const NOW_MS: u64 = 1_000_000;
 
 /// Node 1 leads; it has not heard of 3 for long. Node 4 is a learner.
-pub fn of_leader() -> ClusterView {
+pub fn leader_view() -> ClusterView {
     let member = |id: u64, address: &str, contact_ms: u64, matched: u64| MemberView {
         id,
         address: address.parse().unwrap(),
@@ -73,8 +73,8 @@ pub fn of_leader() -> ClusterView {
 }
 
 /// The same cluster as node 2 sees it.
-pub fn of_follower() -> ClusterView {
-    let mut view = of_leader();
+pub fn follower_view() -> ClusterView {
+    let mut view = leader_view();
     (view.node_id, view.role) = (2, Role::Follower);
     for member in &mut view.members {
         member.reachable = true;
@@ -85,15 +85,15 @@ pub fn of_follower() -> ClusterView {
 }
 
 /// Node 2 while nobody leads.
-pub fn of_orphan() -> ClusterView {
-    let mut view = of_follower();
+pub fn leaderless_view() -> ClusterView {
+    let mut view = follower_view();
     (view.leader_id, view.has_quorum, view.role) = (None, false, Role::Candidate);
     view
 }
 
 /// Node 2 when its leader has been silent for long.
-fn of_abandoned() -> ClusterView {
-    let mut view = of_follower();
+fn disconnected_view() -> ClusterView {
+    let mut view = follower_view();
     view.has_quorum = false;
     view.members[0].reachable = false;
     view.members[0].last_contact_ms = Some(7000);
@@ -101,10 +101,10 @@ fn of_abandoned() -> ClusterView {
 }
 
 /// A reply in RESP3, blanks for line ends.
-fn shown(query: ClusterQuery, view: &ClusterView) -> String {
+fn render(query: ClusterQuery, view: &ClusterView) -> String {
     let mut out = Vec::new();
     encode(
-        &query.answer(view, &Topology::default(), &Default::default(), NOW_MS),
+        &query.reply(view, &Topology::default(), &Default::default(), NOW_MS),
         Protocol::Resp3,
         &mut out,
     );
@@ -114,57 +114,57 @@ fn shown(query: ClusterQuery, view: &ClusterView) -> String {
 }
 
 #[test]
-fn role_is_redis() {
+fn role_reply_has_redis_format() {
     assert_eq!(
-        shown(ClusterQuery::Role, &of_leader()),
+        render(ClusterQuery::Role, &leader_view()),
         "*3 $6 master :90 *2 *3 $8 10.0.0.2 $4 6379 $2 88 *3 $3 ::1 $4 7000 $2 80 "
     );
     assert_eq!(
-        shown(ClusterQuery::Role, &of_follower()),
+        render(ClusterQuery::Role, &follower_view()),
         "*5 $5 slave $8 10.0.0.1 :6379 $9 connected :87 "
     );
     assert_eq!(
-        shown(ClusterQuery::Role, &of_orphan()),
+        render(ClusterQuery::Role, &leaderless_view()),
         "*5 $5 slave $0  :0 $7 connect :87 "
     );
     assert_eq!(
-        shown(ClusterQuery::Role, &of_abandoned()),
+        render(ClusterQuery::Role, &disconnected_view()),
         "*5 $5 slave $8 10.0.0.1 :6379 $10 connecting :87 "
     );
 }
 
 #[test]
-fn all_slots_lie_at_the_leader() {
+fn cluster_slots_assigns_all_slots_to_the_leader() {
     let leader = "*4 $8 10.0.0.1 :6379 $40 001 %0 ";
     let follower = "*4 $8 10.0.0.2 :6379 $40 002 %0 ";
-    let gone = "*4 $8 10.0.0.3 :6379 $40 003 %0 ";
+    let unreachable = "*4 $8 10.0.0.3 :6379 $40 003 %0 ";
     let learner = "*4 $3 ::1 :7000 $40 004 %0 ";
     assert_eq!(
-        shown(ClusterQuery::ClusterSlots, &of_leader()),
+        render(ClusterQuery::ClusterSlots, &leader_view()),
         format!("*1 *5 :0 :16383 {leader}{follower}{learner}")
     );
     assert_eq!(
-        shown(ClusterQuery::ClusterSlots, &of_follower()),
-        format!("*1 *6 :0 :16383 {leader}{follower}{gone}{learner}")
+        render(ClusterQuery::ClusterSlots, &follower_view()),
+        format!("*1 *6 :0 :16383 {leader}{follower}{unreachable}{learner}")
     );
     // Where nobody leads, the node asked stands in.
     assert_eq!(
-        shown(ClusterQuery::ClusterSlots, &of_orphan()),
-        format!("*1 *6 :0 :16383 {follower}{leader}{gone}{learner}")
+        render(ClusterQuery::ClusterSlots, &leaderless_view()),
+        format!("*1 *6 :0 :16383 {follower}{leader}{unreachable}{learner}")
     );
     assert_eq!(
-        shown(ClusterQuery::ClusterSlots, &of_abandoned()),
-        format!("*1 *5 :0 :16383 {follower}{gone}{learner}")
+        render(ClusterQuery::ClusterSlots, &disconnected_view()),
+        format!("*1 *5 :0 :16383 {follower}{unreachable}{learner}")
     );
-    let mut outside = of_orphan();
+    let mut outside = leaderless_view();
     outside.node_id = 9;
-    assert_eq!(shown(ClusterQuery::ClusterSlots, &outside), "*0 ");
+    assert_eq!(render(ClusterQuery::ClusterSlots, &outside), "*0 ");
 }
 
 #[test]
-fn nodes_are_lines_of_redis_cluster() {
+fn cluster_nodes_has_redis_format() {
     let lines = |view: &ClusterView| {
-        let Reply::Verbatim(text) = ClusterQuery::ClusterNodes.answer(
+        let Reply::Verbatim(text) = ClusterQuery::ClusterNodes.reply(
             view,
             &Topology::default(),
             &Default::default(),
@@ -176,7 +176,7 @@ fn nodes_are_lines_of_redis_cluster() {
         lines.collect::<Vec<_>>()
     };
     assert_eq!(
-        lines(&of_leader()),
+        lines(&leader_view()),
         [
             "001 10.0.0.1:6379@16379 myself,master - 0 0 7 connected 0-16383",
             "002 10.0.0.2:6379@9000 slave 001 0 999980 7 connected",
@@ -185,21 +185,21 @@ fn nodes_are_lines_of_redis_cluster() {
         ]
     );
     assert_eq!(
-        lines(&of_follower())[..2],
+        lines(&follower_view())[..2],
         [
             "001 10.0.0.1:6379@16379 master - 0 999960 7 connected 0-16383",
             "002 10.0.0.2:6379@9000 myself,slave 001 0 0 7 connected",
         ]
     );
     assert_eq!(
-        lines(&of_abandoned())[..2],
+        lines(&disconnected_view())[..2],
         [
             "001 10.0.0.1:6379@16379 slave,fail 002 0 993000 7 disconnected",
             "002 10.0.0.2:6379@9000 myself,master - 0 0 7 connected 0-16383",
         ]
     );
     assert_eq!(
-        lines(&of_orphan())[..2],
+        lines(&leaderless_view())[..2],
         [
             "001 10.0.0.1:6379@16379 slave 002 0 999960 7 connected",
             "002 10.0.0.2:6379@9000 myself,master - 0 0 7 connected 0-16383",
@@ -208,23 +208,26 @@ fn nodes_are_lines_of_redis_cluster() {
 }
 
 #[test]
-fn replicas_are_those_of_the_leader() {
-    let [leader, follower] = [1, 2].map(|id| id_of(digits(id).as_bytes()));
-    let replicas = |view: &ClusterView, id| shown(ClusterQuery::ClusterReplicas(id), view);
-    let lines = replicas(&of_leader(), leader);
+fn cluster_replicas_accepts_only_the_leader_id() {
+    let [leader, follower] = [1, 2].map(|id| parse_node_id(format_node_id(id).as_bytes()));
+    let replicas = |view: &ClusterView, id| render(ClusterQuery::ClusterReplicas(id), view);
+    let lines = replicas(&leader_view(), leader);
     let first = "*3 $127 002 10.0.0.2:6379@9000 slave 001 0 999980 7 connected $";
     assert!(lines.starts_with(first), "{lines}");
     let refused = "-ERR The specified node is not a master ";
-    assert_eq!(replicas(&of_leader(), follower), refused);
+    assert_eq!(replicas(&leader_view(), follower), refused);
     let unknown = "-ERR Unknown node ";
-    assert_eq!(replicas(&of_leader(), Some(9)), unknown);
-    for id in ["", "1", &"f".repeat(40), &digits(1)[1..]] {
-        assert_eq!(replicas(&of_leader(), id_of(id.as_bytes())), unknown);
+    assert_eq!(replicas(&leader_view(), Some(9)), unknown);
+    for id in ["", "1", &"f".repeat(40), &format_node_id(1)[1..]] {
+        assert_eq!(
+            replicas(&leader_view(), parse_node_id(id.as_bytes())),
+            unknown
+        );
     }
 }
 
 #[test]
-fn links_go_both_ways() {
+fn cluster_links_lists_both_directions() {
     let link = |direction: &str, events: &str, used: u8| {
         format!(
             "%6 $9 direction {direction} $4 node $40 002 $11 create-time :991000 \
@@ -232,19 +235,19 @@ fn links_go_both_ways() {
         )
     };
     let links = [link("$2 to", "$2 rw", 60), link("$4 from", "$1 r", 0)];
-    let shown = shown(ClusterQuery::ClusterLinks, &of_leader());
-    assert_eq!(shown, format!("*2 {}{}", links[0], links[1]));
+    let rendered = render(ClusterQuery::ClusterLinks, &leader_view());
+    assert_eq!(rendered, format!("*2 {}{}", links[0], links[1]));
 }
 
 #[test]
-fn shards_info_and_ids() {
-    let shards = shown(ClusterQuery::ClusterShards, &of_leader());
+fn cluster_shards_info_and_myid_reflect_the_view() {
+    let shards = render(ClusterQuery::ClusterShards, &leader_view());
     let first = "*1 %2 $5 slots *2 :0 :16383 $5 nodes *4 %7 $2 id $40 001 $4 port :6379 \
                  $2 ip $8 10.0.0.1 $8 endpoint $8 10.0.0.1 $4 role $6 master \
                  $18 replication-offset :90 $6 health $6 online %7 $2 id $40 002 ";
     assert!(shards.starts_with(first), "{shards}");
     assert!(shards.contains("$4 role $7 replica $18 replication-offset :40 $6 health $6 failed"));
-    let info = shown(ClusterQuery::ClusterInfo, &of_leader());
+    let info = render(ClusterQuery::ClusterInfo, &leader_view());
     for line in [
         "cluster_state:ok",
         "cluster_slots_ok:16384",
@@ -255,58 +258,61 @@ fn shards_info_and_ids() {
     ] {
         assert!(info.contains(&format!("{line} ")), "{line} not in {info}");
     }
-    let info = shown(ClusterQuery::ClusterInfo, &of_orphan());
+    let info = render(ClusterQuery::ClusterInfo, &leaderless_view());
     assert!(info.contains("cluster_state:fail ") && info.contains("cluster_slots_ok:0 "));
-    assert_eq!(shown(ClusterQuery::ClusterMyId, &of_follower()), "$40 002 ");
     assert_eq!(
-        shown(ClusterQuery::ClusterMyShardId, &of_leader()),
+        render(ClusterQuery::ClusterMyId, &follower_view()),
+        "$40 002 "
+    );
+    assert_eq!(
+        render(ClusterQuery::ClusterMyShardId, &leader_view()),
         "$40 abc "
     );
 }
 
 #[test]
-fn raft_tells_what_is_known() {
-    let leader = of_leader();
+fn raft_subcommands_reflect_the_view() {
+    let leader = leader_view();
     assert_eq!(
-        shown(ClusterQuery::RaftLeader, &of_follower()),
+        render(ClusterQuery::RaftLeader, &follower_view()),
         "$13 10.0.0.1:6379 "
     );
-    assert_eq!(shown(ClusterQuery::RaftLeader, &of_orphan()), "_ ");
-    assert_eq!(shown(ClusterQuery::RaftLeader, &of_abandoned()), "_ ");
-    assert_eq!(shown(ClusterQuery::RaftState, &leader), "$6 leader ");
+    assert_eq!(render(ClusterQuery::RaftLeader, &leaderless_view()), "_ ");
+    assert_eq!(render(ClusterQuery::RaftLeader, &disconnected_view()), "_ ");
+    assert_eq!(render(ClusterQuery::RaftState, &leader), "$6 leader ");
     assert_eq!(
-        shown(ClusterQuery::RaftState, &of_orphan()),
+        render(ClusterQuery::RaftState, &leaderless_view()),
         "$9 candidate "
     );
-    let peers = shown(ClusterQuery::RaftPeers, &leader);
+    let peers = render(ClusterQuery::RaftPeers, &leader);
     let own = "*4 %7 $2 id :1 $7 address $13 10.0.0.1:6379 $4 role $6 leader \
                $9 reachable :1 $15 last_contact_ms :0 $13 matched_index :90 $4 zone $0  ";
     assert!(peers.starts_with(own), "{peers}");
     assert!(peers.contains("$7 address $18 10.0.0.2:6379@9000 $4 role $8 follower "));
     assert!(peers.contains("$7 address $10 [::1]:7000 $4 role $7 learner "));
-    let peers = shown(ClusterQuery::RaftPeers, &of_follower());
+    let peers = render(ClusterQuery::RaftPeers, &follower_view());
     assert!(
         peers.ends_with("$15 last_contact_ms _ $13 matched_index _ $4 zone $0  "),
         "{peers}"
     );
     assert_eq!(
-        shown(ClusterQuery::RaftDigest, &leader),
+        render(ClusterQuery::RaftDigest, &leader),
         "%3 $5 state $2 ok $12 agreed_index :64 $8 mismatch _ "
     );
     let mut alarmed = leader;
     alarmed.digest.mismatch = Some("node 3 at 70".into());
     assert_eq!(
-        shown(ClusterQuery::RaftDigest, &alarmed),
+        render(ClusterQuery::RaftDigest, &alarmed),
         "%3 $5 state $5 alarm $12 agreed_index :64 $8 mismatch $12 node 3 at 70 "
     );
     alarmed.digest = DigestView::default();
     let unknown = "%3 $5 state $7 unknown $12 agreed_index _ $8 mismatch _ ";
-    assert_eq!(shown(ClusterQuery::RaftDigest, &alarmed), unknown);
+    assert_eq!(render(ClusterQuery::RaftDigest, &alarmed), unknown);
 }
 
 #[test]
 fn info_shows_raft() {
-    let fields = raft_fields(&of_leader(), &Default::default());
+    let fields = raft_fields(&leader_view(), &Default::default());
     let value = |name: &str| {
         let found = fields.iter().find(|(field, _)| field == name);
         found.map(|(_, value)| value.as_str()).unwrap_or("missing")
@@ -334,17 +340,17 @@ fn info_shows_raft() {
     ] {
         assert_eq!(value(name), expected, "{name}");
     }
-    let stats = shown(ClusterQuery::RaftStats, &of_leader());
-    let begin = format!("%{} $7 node_id $1 1 ", fields.len());
-    assert!(stats.starts_with(&begin), "{stats}");
-    let orphan = raft_fields(&of_orphan(), &Default::default());
-    assert!(orphan.contains(&("raft_leader_id".to_string(), "-1".to_string())));
+    let stats = render(ClusterQuery::RaftStats, &leader_view());
+    let prefix = format!("%{} $7 node_id $1 1 ", fields.len());
+    assert!(stats.starts_with(&prefix), "{stats}");
+    let leaderless = raft_fields(&leaderless_view(), &Default::default());
+    assert!(leaderless.contains(&("raft_leader_id".to_string(), "-1".to_string())));
 }
 
 /// Nobody is sent to a witness: not by the leader, nor by the witness itself.
 #[test]
-fn a_witness_is_no_place_for_clients() {
-    let mut view = of_leader();
+fn witness_is_not_advertised_to_clients() {
+    let mut view = leader_view();
     view.members.pop();
     view.members[1].is_witness = true;
     for query in [
@@ -353,25 +359,25 @@ fn a_witness_is_no_place_for_clients() {
         ClusterQuery::ClusterShards,
         ClusterQuery::ClusterReplicas(Some(1)),
     ] {
-        let shown = shown(query, &view);
-        assert!(!shown.contains("10.0.0.2"), "{query:?}: {shown}");
+        let rendered = render(query, &view);
+        assert!(!rendered.contains("10.0.0.2"), "{query:?}: {rendered}");
     }
-    let nodes = shown(ClusterQuery::ClusterNodes, &view);
+    let nodes = render(ClusterQuery::ClusterNodes, &view);
     let line = "002 10.0.0.2:6379@9000 master - 0 999980 7 connected\n";
     assert!(nodes.contains(line), "{nodes}");
     let slaves = ("connected_slaves".to_string(), "0".to_string());
     assert!(replication_fields(&view).contains(&slaves));
-    let peers = shown(ClusterQuery::RaftPeers, &view);
+    let peers = render(ClusterQuery::RaftPeers, &view);
     assert!(peers.contains("$4 role $7 witness "), "{peers}");
     // Without a leader, a node with keys stands in.
     view.node_id = 2;
     (view.leader_id, view.has_quorum, view.role) = (None, false, Role::Follower);
-    let slots = shown(ClusterQuery::ClusterSlots, &view);
+    let slots = render(ClusterQuery::ClusterSlots, &view);
     assert!(
         slots.starts_with("*1 *3 :0 :16383 *4 $8 10.0.0.1 "),
         "{slots}"
     );
-    assert_eq!(shown(ClusterQuery::RaftState, &view), "$7 witness ");
+    assert_eq!(render(ClusterQuery::RaftState, &view), "$7 witness ");
 }
 
 #[test]
@@ -383,7 +389,7 @@ fn info_shows_replication_as_redis() {
             .map(|(name, value)| format!("{name}:{value}\n"));
         lines.collect::<String>()
     };
-    let leader = text(&of_leader());
+    let leader = text(&leader_view());
     assert!(
         leader.starts_with(
             "role:master\nconnected_slaves:2\n\
@@ -395,7 +401,7 @@ fn info_shows_replication_as_redis() {
     );
     assert!(leader.contains("\nmaster_repl_offset:90\n"));
     assert!(leader.ends_with("repl_backlog_first_byte_offset:11\nrepl_backlog_histlen:80\n"));
-    let follower = text(&of_follower());
+    let follower = text(&follower_view());
     assert!(
         follower.starts_with(
             "role:slave\nmaster_host:10.0.0.1\nmaster_port:6379\nmaster_link_status:up\n\
@@ -404,15 +410,17 @@ fn info_shows_replication_as_redis() {
         "{follower}"
     );
     assert!(follower.contains("\nslave_repl_offset:87\n"));
-    let orphan = text(&of_orphan());
-    assert!(orphan.starts_with("role:slave\nmaster_host:\nmaster_port:0\nmaster_link_status:down"));
-    assert!(orphan.contains("\nmaster_link_down_since_seconds:-1\n"));
-    let abandoned = text(&of_abandoned());
+    let leaderless = text(&leaderless_view());
     assert!(
-        abandoned.starts_with(
+        leaderless.starts_with("role:slave\nmaster_host:\nmaster_port:0\nmaster_link_status:down")
+    );
+    assert!(leaderless.contains("\nmaster_link_down_since_seconds:-1\n"));
+    let disconnected = text(&disconnected_view());
+    assert!(
+        disconnected.starts_with(
             "role:slave\nmaster_host:10.0.0.1\nmaster_port:6379\nmaster_link_status:down\n\
              master_last_io_seconds_ago:7\n"
         ),
-        "{abandoned}"
+        "{disconnected}"
     );
 }

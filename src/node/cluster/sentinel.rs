@@ -12,7 +12,7 @@
 use crate::raft::Role;
 use crate::resp::{Error, Reply};
 
-use super::reply::{digits, named, offset, text};
+use super::reply::{format_node_id, map_reply, offset, text};
 use super::view::{ClusterView, MemberView};
 
 /// What is asked.
@@ -32,10 +32,10 @@ pub enum SentinelQuery {
 
 impl SentinelQuery {
     /// The answer. `name` is what the leader is called.
-    pub fn answer(self, view: &ClusterView, name: &str) -> Reply<'static> {
+    pub fn reply(self, view: &ClusterView, name: &str) -> Reply<'static> {
         match self {
             SentinelQuery::Address => match last_leader(view) {
-                Some(leader) => Reply::bulks(place(leader)),
+                Some(leader) => Reply::bulks(endpoint(leader)),
                 None => Reply::NullArray,
             },
             SentinelQuery::Master => master(view, name),
@@ -51,7 +51,7 @@ impl SentinelQuery {
                 Reply::Array(others.map(sentinel).collect())
             }
             SentinelQuery::Quorum => quorum(view),
-            SentinelQuery::MyId => text(digits(view.node_id)),
+            SentinelQuery::MyId => text(format_node_id(view.node_id)),
         }
     }
 }
@@ -63,13 +63,13 @@ fn last_leader(view: &ClusterView) -> Option<&MemberView> {
 }
 
 /// Where clients reach a member.
-fn place(member: &MemberView) -> [String; 2] {
+fn endpoint(member: &MemberView) -> [String; 2] {
     [member.address.host.clone(), member.address.port.to_string()]
 }
 
 /// Fields that every entry begins with. Redis gives all values as texts.
 fn entry(name: &str, member: &MemberView, kind: &str, more: &[(&str, String)]) -> Reply<'static> {
-    let [host, port] = place(member);
+    let [host, port] = endpoint(member);
     let down = if member.reachable {
         ""
     } else {
@@ -80,7 +80,7 @@ fn entry(name: &str, member: &MemberView, kind: &str, more: &[(&str, String)]) -
         ("name", name.to_string()),
         ("ip", host),
         ("port", port),
-        ("runid", digits(member.id)),
+        ("runid", format_node_id(member.id)),
         ("flags", format!("{kind}{down}")),
         ("link-pending-commands", "0".to_string()),
         ("link-refcount", "1".to_string()),
@@ -103,13 +103,13 @@ fn voters(view: &ClusterView) -> usize {
 /// The leader; where there is none, the last one that was known or this node, marked as down.
 fn master(view: &ClusterView, name: &str) -> Reply<'static> {
     let Some(member) = last_leader(view).or_else(|| view.own()) else {
-        return named([
+        return map_reply([
             ("name", text(name)),
             ("flags", text("master,s_down,o_down")),
         ]);
     };
-    let is_there = view.leader().is_some();
-    let kind = if is_there {
+    let is_up = view.leader().is_some();
+    let kind = if is_up {
         "master"
     } else {
         "master,s_down,o_down"
@@ -131,7 +131,7 @@ fn master(view: &ClusterView, name: &str) -> Reply<'static> {
 }
 
 fn replica(view: &ClusterView, member: &MemberView) -> Reply<'static> {
-    let leader = view.leader().map(place);
+    let leader = view.leader().map(endpoint);
     let status = if leader.is_some() { "ok" } else { "err" };
     let [host, port] = leader.unwrap_or(["?".to_string(), "0".to_string()]);
     let more = [
@@ -153,7 +153,7 @@ fn sentinel(member: &MemberView) -> Reply<'static> {
         ("voted-leader", "?".to_string()),
         ("voted-leader-epoch", "0".to_string()),
     ];
-    entry(&digits(member.id), member, "sentinel", &more)
+    entry(&format_node_id(member.id), member, "sentinel", &more)
 }
 
 fn quorum(view: &ClusterView) -> Reply<'static> {
@@ -176,14 +176,14 @@ fn quorum(view: &ClusterView) -> Reply<'static> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::reply::tests::{of_follower, of_leader, of_orphan};
+    use super::super::reply::tests::{follower_view, leader_view, leaderless_view};
     use super::*;
     use crate::resp::{Protocol, encode};
 
     /// The reply's texts, `name=value` where they are fields.
-    fn told(query: SentinelQuery, view: &ClusterView) -> String {
+    fn render(query: SentinelQuery, view: &ClusterView) -> String {
         let mut bytes = Vec::new();
-        encode(&query.answer(view, "mymaster"), Protocol::Resp2, &mut bytes);
+        encode(&query.reply(view, "mymaster"), Protocol::Resp2, &mut bytes);
         let reply = String::from_utf8(bytes).unwrap();
         let lines = reply.split("\r\n").filter(|line| !line.starts_with('$'));
         lines.collect::<Vec<_>>().join(" ")
@@ -191,30 +191,30 @@ mod tests {
 
     #[test]
     fn every_member_names_the_leader() {
-        for view in [of_leader(), of_follower()] {
-            assert_eq!(told(SentinelQuery::Address, &view), "*2 10.0.0.1 6379 ");
-            let masters = told(SentinelQuery::Masters, &view);
-            let begin = "*1 *30 name mymaster ip 10.0.0.1 port 6379 runid ";
-            assert!(masters.starts_with(begin), "{masters}");
+        for view in [leader_view(), follower_view()] {
+            assert_eq!(render(SentinelQuery::Address, &view), "*2 10.0.0.1 6379 ");
+            let masters = render(SentinelQuery::Masters, &view);
+            let prefix = "*1 *30 name mymaster ip 10.0.0.1 port 6379 runid ";
+            assert!(masters.starts_with(prefix), "{masters}");
             assert!(masters.contains(" flags master link"), "{masters}");
             assert!(masters.ends_with("num-slaves 3 num-other-sentinels 3 quorum 2 "));
-            assert!(told(SentinelQuery::Quorum, &view).starts_with("+OK "));
+            assert!(render(SentinelQuery::Quorum, &view).starts_with("+OK "));
         }
-        let replicas = told(SentinelQuery::Replicas, &of_leader());
+        let replicas = render(SentinelQuery::Replicas, &leader_view());
         assert!(replicas.starts_with("*3 *36 name 10.0.0.2:6379 ip 10.0.0.2 port 6379 "));
         assert!(replicas.contains("flags slave,s_down,disconnected"));
-        let sentinels = told(SentinelQuery::Sentinels, &of_follower());
+        let sentinels = render(SentinelQuery::Sentinels, &follower_view());
         assert!(sentinels.starts_with("*3 *26 name 0000000000000000000000000000000000000001 ip"));
     }
 
     #[test]
     fn without_a_leader_the_last_one_is_named() {
-        let mut view = of_orphan();
-        assert_eq!(told(SentinelQuery::Address, &view), "*2 10.0.0.1 6379 ");
-        let masters = told(SentinelQuery::Masters, &view);
+        let mut view = leaderless_view();
+        assert_eq!(render(SentinelQuery::Address, &view), "*2 10.0.0.1 6379 ");
+        let masters = render(SentinelQuery::Masters, &view);
         assert!(masters.contains("flags master,s_down,o_down"), "{masters}");
-        assert!(told(SentinelQuery::Quorum, &view).starts_with("-NOQUORUM "));
+        assert!(render(SentinelQuery::Quorum, &view).starts_with("-NOQUORUM "));
         view.last_leader_id = None;
-        assert_eq!(told(SentinelQuery::Address, &view), "*-1 ");
+        assert_eq!(render(SentinelQuery::Address, &view), "*-1 ");
     }
 }

@@ -4,7 +4,7 @@ use crate::metrics::Fields;
 use crate::resp::Reply;
 use crate::slot::SlotRange;
 
-use super::reply::{named, text};
+use super::reply::{map_reply, text};
 use super::view::{ClusterView, MemberView};
 
 /// One group.
@@ -32,12 +32,12 @@ pub struct GroupView {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// This node's group. Its members and its leader are the view's to say.
-    pub own: GroupView,
+    pub local: GroupView,
     pub others: Vec<GroupView>,
     /// Members of this node's group that a split has moved to another.
     pub departed: Vec<u64>,
     /// The bootstrap has yet to divide the cluster.
-    pub is_forming: bool,
+    pub is_bootstrapping: bool,
     /// A split has left keys of another group here.
     pub has_unowned_keys: bool,
     /// The slots that this node's log gives to its group, whatever other groups say. `None`: it has none yet.
@@ -72,17 +72,17 @@ impl Topology {
     pub fn groups(&self, view: &ClusterView) -> Vec<GroupView> {
         let members = view.members.iter();
         let members = members.filter(|member| !self.departed.contains(&member.id));
-        let own = GroupView {
+        let local = GroupView {
             term: view.term,
             leader_id: view
                 .leader()
                 .map(|leader| leader.id)
                 .filter(|_| view.has_quorum),
             members: members.cloned().collect(),
-            ..self.own.clone()
+            ..self.local.clone()
         };
         let mut groups = self.others.clone();
-        groups.push(own);
+        groups.push(local);
         groups.sort_by_key(|group| group.slots.start);
         groups
     }
@@ -92,7 +92,7 @@ impl Topology {
         let group = |group: GroupView| {
             let slots = [group.slots.start, group.slots.last()];
             let members = group.members.iter().map(|member| member.address.client());
-            named([
+            map_reply([
                 ("id", Reply::Int(group.slots.start.into())),
                 (
                     "slots",
@@ -116,22 +116,22 @@ impl Topology {
     /// Its fields of `INFO cluster`.
     pub fn fields(&self, view: &ClusterView) -> Fields {
         let groups = self.groups(view);
-        let flag = |is_so: bool| u8::from(is_so).to_string();
+        let flag = |is_set: bool| u8::from(is_set).to_string();
         let first = self.others.iter().find(|group| group.slots.start == 0);
         let age_ms = first.map_or(Some(0), |first| first.age_ms);
         let mut fields: Fields = [
             ("groups", groups.len().to_string()),
-            ("group", self.own.slots.start.to_string()),
-            ("group_slots", self.own.slots.to_string()),
-            ("group_epoch", self.own.epoch.to_string()),
+            ("group", self.local.slots.start.to_string()),
+            ("group_slots", self.local.slots.to_string()),
+            ("group_epoch", self.local.epoch.to_string()),
             (
                 "owned_slots",
                 self.owned.map_or(String::new(), |slots| slots.to_string()),
             ),
             ("split_undecided", flag(self.is_split_undecided)),
-            ("forming", flag(self.is_forming)),
+            ("forming", flag(self.is_bootstrapping)),
             ("unowned_keys", flag(self.has_unowned_keys)),
-            ("catalog_revision", self.own.revision.to_string()),
+            ("catalog_revision", self.local.revision.to_string()),
             ("catalog_digest", format!("{:016x}", self.catalog_digest)),
             (
                 "catalog_age_ms",
@@ -140,7 +140,7 @@ impl Topology {
         ]
         .map(|(name, value)| (format!("cluster_{name}"), value))
         .into();
-        for (at, group) in groups.iter().enumerate() {
+        for (index, group) in groups.iter().enumerate() {
             let leader = group.leader().map(|leader| leader.address.client());
             let line = format!(
                 "id={},slots={},state={},leader={},members={},keys={},bytes={}",
@@ -152,7 +152,7 @@ impl Topology {
                 group.keys,
                 group.bytes,
             );
-            fields.push((format!("cluster_group{at}"), line));
+            fields.push((format!("cluster_group{index}"), line));
         }
         fields
     }

@@ -145,7 +145,7 @@ pub struct SplitRequest {
 }
 
 impl SplitRequest {
-    fn read(words: &[&str]) -> Result<SplitRequest, String> {
+    fn parse(words: &[&str]) -> Result<SplitRequest, String> {
         let (mut request, mut words) = (SplitRequest::default(), words.iter());
         while let Some(word) = words.next() {
             if word.eq_ignore_ascii_case("force") {
@@ -247,7 +247,7 @@ impl FromStr for Change {
             ("transfer", []) => Ok(Change::Transfer(None)),
             ("transfer", [name]) => Ok(Change::Transfer(Some(name.parse()?))),
             ("split", [word]) if word.eq_ignore_ascii_case("abort") => Ok(Change::AbortSplit),
-            ("split", words) => SplitRequest::read(words).map(Change::Split),
+            ("split", words) => SplitRequest::parse(words).map(Change::Split),
             _ => Err("syntax error".to_string()),
         }
     }
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_read_as_they_are_written() {
+    fn change_round_trips_through_text() {
         for text in [
             "ADDPEER a:1",
             "ADDPEER a:1@2 LEARNER",
@@ -313,7 +313,7 @@ mod tests {
         }
         let hex = format!("removepeer {:040x}", 255);
         assert_eq!(hex.parse(), Ok(Change::Remove(MemberName::Id(255))));
-        for (text, why) in [
+        for (text, error) in [
             (
                 "ADDPEER here",
                 "invalid node address 'here': expected host:port or host:port@peerport",
@@ -327,7 +327,7 @@ mod tests {
             ("TRANSFER 1 2", "syntax error"),
             ("", "syntax error"),
         ] {
-            assert_eq!(text.parse::<Change>(), Err(why.to_string()), "{text}");
+            assert_eq!(text.parse::<Change>(), Err(error.to_string()), "{text}");
         }
     }
 }

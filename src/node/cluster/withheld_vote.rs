@@ -19,23 +19,23 @@ use crate::log::meta::Meta;
 use crate::raft::{Member, Role};
 use crate::rt;
 
-use super::membership::{ASK_EVERY, Cluster};
+use super::membership::{Cluster, RETRY_INTERVAL};
 use super::membership_rpc::{self, LOG_END};
 use super::rpc;
 
 /// Key in the meta store: one byte, 1 if this node has to catch up before it votes.
-const BEHIND: &str = "behind";
+const CATCH_UP_KEY: &str = "behind";
 
 /// How long a node that catches up waits before it asks for a new read index.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether an earlier start found that entries may be lost, and the node has not caught up since.
 pub fn is_stored(meta: &Meta) -> bool {
-    meta.get(BEHIND).is_some_and(|byte| byte == [1])
+    meta.get(CATCH_UP_KEY).is_some_and(|byte| byte == [1])
 }
 
 pub(super) async fn clear(meta: &Meta) -> io::Result<()> {
-    meta.put(BEHIND, vec![0]).await
+    meta.put(CATCH_UP_KEY, vec![0]).await
 }
 
 /// Whether this node starts without a vote. Persists that until it has caught up.
@@ -43,29 +43,30 @@ pub(super) async fn clear(meta: &Meta) -> io::Result<()> {
 /// # Errors
 /// If the meta store cannot be written.
 pub async fn at_start(meta: &Meta, may_have_lost: bool, config: &Config) -> Result<bool, Fatal> {
-    let is_behind = may_have_lost || is_stored(meta);
-    let accepted = is_behind && config.votes_after_loss();
+    let must_catch_up = may_have_lost || is_stored(meta);
+    let accepted = must_catch_up && config.votes_after_loss();
     if may_have_lost || accepted {
-        let kept = meta.put(BEHIND, vec![u8::from(!accepted)]).await;
-        kept.map_err(|error| Fatal::Setup(format!("cannot persist the catch-up flag: {error}")))?;
+        let persisted = meta.put(CATCH_UP_KEY, vec![u8::from(!accepted)]).await;
+        persisted
+            .map_err(|error| Fatal::Setup(format!("cannot persist the catch-up flag: {error}")))?;
     }
     if accepted {
         tracing::warn!(
             "voting although acknowledged writes may be lost, because cluster-vote-after-loss is set"
         );
     }
-    Ok(is_behind && !accepted)
+    Ok(must_catch_up && !accepted)
 }
 
 impl Cluster {
     /// Whether there is no leader while this node, or a peer that it hears, withholds its vote.
     pub fn are_votes_withheld(&self) -> bool {
-        let by_peer = clock::steady_ms() < self.peer_withholds_until_ms.get();
+        let by_peer = clock::monotonic_ms() < self.peer_withholds_until_ms.get();
         (by_peer || self.rpc.group.withholds_vote()) && !self.rpc.group.has_quorum()
     }
 
-    pub(super) fn note_peer_withholds(&self) {
-        let until_ms = clock::steady_ms() + WITHHELD_VOTE_VALID_MS;
+    pub(super) fn record_peer_withholds(&self) {
+        let until_ms = clock::monotonic_ms() + WITHHELD_VOTE_VALID_MS;
         self.peer_withholds_until_ms.set(until_ms);
     }
 
@@ -86,17 +87,17 @@ impl Cluster {
                 group.may_vote_for(end);
             }
             if let Some(index) = self.rpc.read_index().await {
-                let deadline = Instant::now() + CAUGHT_UP_WITHIN;
+                let deadline = Instant::now() + CATCH_UP_TIMEOUT;
                 let caught_up = group.wait_applied(index, deadline).await.is_ok();
                 // Entries are applied before they are written, and a restart must find them.
-                let caught_up = caught_up && self.rpc.copies.sync_local(index).await.is_ok();
+                let caught_up = caught_up && self.rpc.acks.sync_local(index).await.is_ok();
                 if caught_up && clear(&self.meta).await.is_ok() {
                     group.may_vote(true);
                     tracing::info!("caught up: this node votes again");
                     return;
                 }
             }
-            rt::sleep(ASK_EVERY).await;
+            rt::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -104,19 +105,20 @@ impl Cluster {
     /// any of them still has. Entries that only a witness has seen are lost.
     async fn longest_log(&self) -> Option<Option<Position>> {
         let group = &self.rpc.group;
-        let own = group.log_end().filter(|_| !self.own.is_witness);
+        let local_end = group.log_end().filter(|_| !self.local.is_witness);
         let mut others = group.state().members;
-        others.retain(|one| one.is_voter && !one.member.is_witness && one.member.id != self.own.id);
+        others
+            .retain(|one| one.is_voter && !one.member.is_witness && one.member.id != self.local.id);
         let ends = join_all(others.iter().map(|one| self.log_end_of(&one.member))).await;
         ends.into_iter()
-            .try_fold(own, |longest, end| Some(longest.max(end?)))
+            .try_fold(local_end, |longest, end| Some(longest.max(end?)))
     }
 
     /// The end of another member's log; `None` if it does not answer.
     pub(super) async fn log_end_of(&self, member: &Member) -> Option<Option<Position>> {
         let address = member.address.parse().ok()?;
         let request = vec![LOG_END, self.rpc.group.withholds_vote().into()];
-        let answer = self.rpc.transport.call(&address, request.into()).await;
-        Some(membership_rpc::log_end(rpc::done(&answer.ok()?)?)?.position)
+        let response = self.rpc.transport.call(&address, request.into()).await;
+        Some(membership_rpc::decode_log_end(rpc::parse_ok(&response.ok()?)?)?.position)
     }
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::clock;
-use crate::limits::{WRONG_PASSWORD_MS, WRONG_PASSWORD_MS_MAX};
+use crate::limits::{AUTH_FAILURE_DELAY_MS, AUTH_FAILURE_DELAY_MS_MAX};
 
 /// After how many ms wrong passwords are worth another line in the log.
-const TOLD_AGAIN_MS: u64 = 60_000;
+const LOG_INTERVAL_MS: u64 = 60_000;
 
 /// An answer that is held back.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,29 +27,29 @@ pub struct AuthThrottle {
     /// How many of them each machine awaits.
     hosts: HashMap<Arc<str>, u64>,
     /// When it was last said that there are wrong passwords.
-    told_ms: Option<u64>,
+    logged_ms: Option<u64>,
 }
 
 impl AuthThrottle {
     /// Holds back the answer for place `seq` of a connection from `address`.
-    pub fn hold(&mut self, client: u64, seq: u32, address: &str) {
-        let now_ms = clock::steady_ms();
+    pub fn delay_reply(&mut self, client: u64, seq: u32, address: &str) {
+        let now_ms = clock::monotonic_ms();
         let host: Arc<str> = address
             .rsplit_once(':')
             .map_or(address, |pair| pair.0)
             .into();
-        let held = self.hosts.entry(host.clone()).or_default();
-        *held += 1;
-        let after_ms = (*held * WRONG_PASSWORD_MS).min(WRONG_PASSWORD_MS_MAX);
+        let pending = self.hosts.entry(host.clone()).or_default();
+        *pending += 1;
+        let delay_ms = (*pending * AUTH_FAILURE_DELAY_MS).min(AUTH_FAILURE_DELAY_MS_MAX);
         self.waiting.insert(FailedAuth {
-            due_ms: now_ms + after_ms,
+            due_ms: now_ms + delay_ms,
             client,
             seq,
             host,
         });
-        let is_news = |told_ms| now_ms.saturating_sub(told_ms) > TOLD_AGAIN_MS;
-        if self.told_ms.is_none_or(is_news) {
-            self.told_ms = Some(now_ms);
+        let should_log = |logged_ms| now_ms.saturating_sub(logged_ms) > LOG_INTERVAL_MS;
+        if self.logged_ms.is_none_or(should_log) {
+            self.logged_ms = Some(now_ms);
             tracing::warn!(
                 client = address,
                 "authentication failed; ACL LOG lists all attempts"
@@ -61,17 +61,17 @@ impl AuthThrottle {
     #[inline]
     pub fn pop_due(&mut self) -> Option<(u64, u32)> {
         let due_ms = self.waiting.first()?.due_ms;
-        if due_ms > clock::steady_ms() {
+        if due_ms > clock::monotonic_ms() {
             return None;
         }
-        let guess = self.waiting.pop_first()?;
-        if let Some(held) = self.hosts.get_mut(&guess.host) {
-            *held -= 1;
-            if *held == 0 {
-                self.hosts.remove(&guess.host);
+        let attempt = self.waiting.pop_first()?;
+        if let Some(pending) = self.hosts.get_mut(&attempt.host) {
+            *pending -= 1;
+            if *pending == 0 {
+                self.hosts.remove(&attempt.host);
             }
         }
-        Some((guess.client, guess.seq))
+        Some((attempt.client, attempt.seq))
     }
 }
 
@@ -80,25 +80,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_guesses_much_waits_long() {
+    fn delay_grows_with_failed_attempts_per_host() {
         let mut auth_throttle = AuthThrottle::default();
         for client in 0..20 {
-            auth_throttle.hold(client, 1, "10.0.0.1:1234");
+            auth_throttle.delay_reply(client, 1, "10.0.0.1:1234");
         }
-        auth_throttle.hold(20, 1, "10.0.0.2:1234");
+        auth_throttle.delay_reply(20, 1, "10.0.0.2:1234");
         assert_eq!(auth_throttle.pop_due(), None);
         let due: Vec<u64> = auth_throttle
             .waiting
             .iter()
-            .map(|guess| guess.due_ms)
+            .map(|attempt| attempt.due_ms)
             .collect();
         let span = due[20] - due[0];
-        assert!((3000..=WRONG_PASSWORD_MS_MAX).contains(&span), "{span}");
+        assert!((3000..=AUTH_FAILURE_DELAY_MS_MAX).contains(&span), "{span}");
         let first_two = auth_throttle
             .waiting
             .iter()
             .take(2)
-            .map(|guess| guess.client);
+            .map(|attempt| attempt.client);
         assert_eq!(first_two.collect::<Vec<_>>(), [0, 20]);
     }
 }

@@ -14,24 +14,24 @@ use crate::clock;
 use crate::config::{Config, Consistency, Durability};
 use crate::eventual::{Eventual, Runner};
 use crate::layout::Layout;
-use crate::limits::FRESH_TOLD_MS;
+use crate::limits::FRESHNESS_BROADCAST_MS;
 use crate::metrics::{CoreMetrics, Rate, Stage};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::{Raft, SEED};
-use crate::node::raft_status::{Authority, News, NodeStatus};
+use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
 use crate::shard::{Router, Routing, Shard};
 use crate::slot::SlotRange;
 
+use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;
-use super::barrier::Barrier;
 use super::event::Event;
 use super::eventual_host::EventualHost;
+use super::expiry::ActiveExpiry;
 use super::message::Message;
 use super::outbox::Outboxes;
-use super::removals::Removals;
-use super::scatter_gather::Gathers;
+use super::scatter_gather::ScatterGather;
 use super::shared::Shared;
 use super::user_source::UserSource;
 use super::writes::Writes;
@@ -51,7 +51,7 @@ pub struct Engine {
     /// The turn's time.
     pub(in crate::node) now_ms: u64,
     /// When this core last did something that did not have to wait for the log.
-    pub(in crate::node) free_ms: u64,
+    pub(in crate::node) last_unblocked_ms: u64,
     /// On a shard core.
     pub(in crate::node) shard: Option<Shard>,
     /// Id of the last delivery received; 0 before the first.
@@ -62,14 +62,14 @@ pub struct Engine {
     /// The change feed needs every shard's progress, so every shard gets every delivery.
     pub(in crate::node) has_feed: bool,
     /// How the node stands in its group.
-    pub(in crate::node) stand: NodeStatus,
+    pub(in crate::node) status: NodeStatus,
     pub(in crate::node) levels: DefaultLevels,
-    pub(in crate::node) barrier: Barrier,
+    pub(in crate::node) admission: AdmissionState,
     pub(in crate::node) writes: Writes,
     pub(in crate::node) eventual: Eventual,
-    pub(in crate::node) out: Outboxes,
-    pub(in crate::node) left: Left,
-    pub(in crate::node) gathers: Gathers,
+    pub(in crate::node) outbox: Outboxes,
+    pub(in crate::node) deferred: DeferredWork,
+    pub(in crate::node) scatter_gather: ScatterGather,
     pub(in crate::node) auth_throttle: AuthThrottle,
     pub(in crate::node) metrics: CoreMetrics,
     pub(in crate::node) rate: Rate,
@@ -87,24 +87,24 @@ pub struct DefaultLevels {
 
 /// What a turn leaves to later ones.
 #[derive(Default)]
-pub struct Left {
+pub struct DeferredWork {
     /// Reads of other cores that there was no time for, with the core they came from. What a
     /// connection may have under way bounds them.
     pub reads: Vec<(usize, Commands)>,
-    pub removals: Removals,
+    pub expiry: ActiveExpiry,
     /// Bytes to evict that the Raft core asked for while the keyspace was lent.
     pub eviction_bytes: Option<u64>,
     /// Connections whose users have changed and whose command may wait for a key.
-    pub revised: Vec<u64>,
+    pub changed_user_clients: Vec<u64>,
     /// A task waits for what the shard's keyspace is to be replaced with.
-    pub awaits_supply: Rc<Cell<bool>>,
+    pub awaits_chunk: Rc<Cell<bool>>,
     /// A task waits for room for what the shard has captured.
-    pub awaits_room: Rc<Cell<bool>>,
+    pub awaits_capacity: Rc<Cell<bool>>,
 }
 
 /// How far the node's start has come, and from when it is.
 pub struct Startup {
-    pub began_ms: u64,
+    pub started_ms: u64,
     /// What the process used then.
     pub used_bytes: u64,
     pub backend: crate::rt::Backend,
@@ -113,34 +113,34 @@ pub struct Startup {
     /// The node serves.
     pub is_serving: bool,
     /// Since when, on the steady clock.
-    pub served_ms: u64,
+    pub serving_since_ms: u64,
     /// It began to, and this core's wires have not been told.
-    pub is_news: bool,
+    pub needs_notify: bool,
 }
 
 impl Startup {
-    fn begin(used_bytes: u64, backend: crate::rt::Backend) -> Startup {
+    fn new(used_bytes: u64, backend: crate::rt::Backend) -> Startup {
         Startup {
             backend,
-            began_ms: clock::now_ms(),
+            started_ms: clock::now_ms(),
             used_bytes,
             is_recovering: false,
             is_serving: false,
-            served_ms: 0,
-            is_news: false,
+            serving_since_ms: 0,
+            needs_notify: false,
         }
     }
 
     /// The node serves from now on.
-    pub fn serve(&mut self) {
-        (self.is_news, self.is_serving) = (true, true);
-        self.served_ms = clock::steady_ms();
+    pub fn start_serving(&mut self) {
+        (self.needs_notify, self.is_serving) = (true, true);
+        self.serving_since_ms = clock::monotonic_ms();
     }
 }
 
 impl DefaultLevels {
     /// As the settings say.
-    pub fn of(config: &Config) -> DefaultLevels {
+    pub fn from_config(config: &Config) -> DefaultLevels {
         DefaultLevels {
             durability: config.durability(),
             consistency: config.consistency(),
@@ -175,36 +175,36 @@ impl Engine {
                 .for_each(|groups| groups.attach(shared.usage.clone()));
         }
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
-        let mut out = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
+        let mut outbox = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
         let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
-        if let (Some(change_buffer), Some(shard)) = (&mut out.change_buffer, &shard) {
+        if let (Some(change_buffer), Some(shard)) = (&mut outbox.change_buffer, &shard) {
             let catalog = shard.catalog();
             change_buffer.set_history(catalog.slots().start, catalog.generation());
-            change_buffer.reached(shard.applied());
+            change_buffer.report_applied(shard.applied());
         }
         Engine {
             core,
             layout,
             now_ms: clock::now_ms(),
-            free_ms: clock::now_ms(),
+            last_unblocked_ms: clock::now_ms(),
             shard,
             last_delivery: 0,
             raft,
             router,
             has_feed,
-            stand: NodeStatus::default(),
-            levels: DefaultLevels::of(&config),
-            barrier: Barrier::new(&config),
+            status: NodeStatus::default(),
+            levels: DefaultLevels::from_config(&config),
+            admission: AdmissionState::new(&config),
             writes: Writes::new(core),
             eventual: Eventual::new(core, layout, SEED, sync),
-            out,
-            left: Left::default(),
-            gathers: Gathers::default(),
+            outbox,
+            deferred: DeferredWork::default(),
+            scatter_gather: ScatterGather::default(),
             auth_throttle: AuthThrottle::default(),
             metrics: CoreMetrics::default(),
             rate: Rate::default(),
-            startup: Startup::begin(memory.bytes(), backend),
+            startup: Startup::new(memory.bytes(), backend),
             memory,
             events,
             config,
@@ -224,38 +224,38 @@ impl Engine {
     #[inline]
     pub(in crate::node) fn leader_ms(&self) -> u64 {
         self.now_ms
-            .wrapping_add_signed(-self.stand.troubles.clock_skew_ms)
+            .wrapping_add_signed(-self.status.degraded.clock_skew_ms)
     }
 
     /// Whether further commands are left to the next turn, so that nobody waits for long.
     #[inline]
-    pub fn is_turn_over(&self) -> bool {
-        self.metrics.turn.is_over() || self.writes.is_turn_full()
+    pub fn is_iteration_over(&self) -> bool {
+        self.metrics.iteration.is_exhausted() || self.writes.is_batch_full()
     }
 
     /// Whether requests may be taken: what is on its way to the log is within its bound.
     #[inline]
-    pub fn has_room(&self) -> bool {
-        self.writes.has_room()
+    pub fn has_capacity(&self) -> bool {
+        self.writes.has_capacity()
     }
 
     /// Whether this node leads and can have writes acknowledged, as far as this core knows.
     pub fn leads(&self) -> bool {
-        self.stand.standing.leads()
+        self.status.raft.leads()
     }
 
     /// Whether this node is in touch with a quorum, as far as this core knows.
     pub(in crate::node) fn has_quorum(&self) -> bool {
-        match self.stand.standing.authority {
-            Authority::Alone | Authority::Follower { .. } => true,
-            Authority::Leader { has_quorum } => has_quorum,
-            Authority::Lost | Authority::Down => false,
+        match self.status.raft.role {
+            RaftRole::Standalone | RaftRole::Follower { .. } => true,
+            RaftRole::Leader { has_quorum } => has_quorum,
+            RaftRole::Leaderless | RaftRole::Down => false,
         }
     }
 
     /// Whether there may be other nodes, in this group or in another.
     pub(in crate::node) fn has_other_nodes(&self) -> bool {
-        self.stand.has_peers() || self.catalog.is_partitioned()
+        self.status.has_peers() || self.catalog.is_partitioned()
     }
 
     /// The slots that this node's group serves, as far as this core has applied the log.
@@ -302,12 +302,12 @@ impl Engine {
         Runner {
             state: &mut self.eventual,
             host: EventualHost {
-                out: &mut self.out,
+                outbox: &mut self.outbox,
                 metrics: &mut self.metrics,
-                gathers: &mut self.gathers,
+                scatter_gather: &mut self.scatter_gather,
                 memory: &self.memory,
                 shard: self.shard.as_ref(),
-                by: None,
+                client: None,
             },
             catalog: &self.catalog,
             config: &self.config,
@@ -319,7 +319,7 @@ impl Engine {
     #[inline]
     pub(in crate::node) fn publish_memory(&self) {
         let shard = self.shard.as_ref().filter(|shard| !shard.is_lent());
-        let eventual_bytes = || self.eventual.held().bytes;
+        let eventual_bytes = || self.eventual.stats().bytes;
         self.memory
             .publish(self.core, shard.map(Shard::keyspace), eventual_bytes);
     }
@@ -329,30 +329,34 @@ impl Engine {
     pub(in crate::node) fn routing(&self) -> Routing {
         Routing {
             layout: self.layout,
-            keeps_change_order: self.has_feed || self.out.pubsub.has_notifications(),
+            keeps_change_order: self.has_feed || self.outbox.pubsub.has_notifications(),
         }
     }
 
     /// Tells every core how the node stands, where that has changed.
-    pub(in crate::node) fn tell_stand(&mut self) {
+    pub(in crate::node) fn broadcast_status(&mut self) {
         let Some(raft) = &self.raft else {
             return;
         };
-        if let Some(index) = raft.condition.take_replay_end() {
-            self.out.pubsub.end_replay(index);
+        if let Some(index) = raft.health.take_replay_end() {
+            self.outbox.pubsub.end_replay(index);
         }
-        let news = raft.follow(&mut self.stand);
-        let fresh_ms = self.stand.fresh_ms;
-        let is_little = fresh_ms.saturating_sub(raft.fresh_told_ms.get()) < FRESH_TOLD_MS;
-        if news == News::Nothing || (news == News::Fresher && is_little) {
+        let change = raft.refresh_status(&mut self.status);
+        let fresh_ms = self.status.fresh_as_of_ms;
+        let is_minor =
+            fresh_ms.saturating_sub(raft.fresh_broadcast_ms.get()) < FRESHNESS_BROADCAST_MS;
+        if change == StatusChange::Unchanged || (change == StatusChange::FreshnessOnly && is_minor)
+        {
             return;
         }
-        raft.fresh_told_ms.set(fresh_ms);
-        self.barrier.oom.follow(&self.stand, &self.memory);
-        self.out.pubsub.set_peers(self.has_other_nodes());
+        raft.fresh_broadcast_ms.set(fresh_ms);
+        self.admission
+            .oom
+            .on_status_change(&self.status, &self.memory);
+        self.outbox.pubsub.set_peers(self.has_other_nodes());
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            let message = Message::Status(self.stand.clone());
-            self.out.mail.mesh.send(core, message);
+            let message = Message::Status(self.status.clone());
+            self.outbox.mail.mesh.send(core, message);
         }
     }
 
@@ -360,11 +364,11 @@ impl Engine {
     #[inline]
     fn may_have_min_durability(&mut self) -> bool {
         let has_backlog = || self.shard.as_ref().is_some_and(|shard| shard.backlog() > 0);
-        self.user_source.is_catching_up(has_backlog) && self.stand.has_peers()
+        self.user_source.is_catching_up(has_backlog) && self.status.has_peers()
     }
 
     /// Hands the batch, and what runs at the present position, to the Raft core.
-    pub(in crate::node) fn hand_over(&mut self) {
+    pub(in crate::node) fn submit_batch(&mut self) {
         for mut submission in self.writes.take().into_iter().flatten() {
             submission.plan(self.routing());
             submission.sync |= self.may_have_min_durability();
@@ -372,12 +376,12 @@ impl Engine {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {
                     let message = Message::Submit(submission.into());
-                    self.out.mail.mesh.send(self.layout.raft_core, message);
+                    self.outbox.mail.mesh.send(self.layout.raft_core, message);
                 }
             }
         }
-        if let Some(begun) = self.writes.take_begun() {
-            self.metrics.stages.record_since(Stage::Queue, begun);
+        if let Some(started) = self.writes.take_started() {
+            self.metrics.stages.record_since(Stage::Queue, started);
         }
     }
 }

@@ -8,5 +8,5 @@ pub enum Event {
     /// A core ended: because the node was told to stop, or because of an error.
     CoreEnded(usize, Result<(), Fatal>),
     /// SHUTDOWN was asked for, or a signal came.
-    StopAsked,
+    StopRequested,
 }

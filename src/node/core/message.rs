@@ -12,19 +12,19 @@ use crate::error::Unavailable;
 use crate::eventual;
 use crate::keyspace::Victims;
 use crate::metrics::SlowEntry;
-use crate::node::cluster::digests::Point;
+use crate::node::cluster::digests::DigestSample;
 use crate::node::groups::{Forwarded, Routes};
-use crate::node::order::proxy::Answers;
+use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::NodeStatus;
 use crate::psync;
 use crate::pubsub;
 use crate::rt::mesh::{Mesh, Outbox};
-use crate::shard::{Caller, Delivery, Ending, Forward, Local, ShardMessage, WaiterId};
+use crate::shard::{BatchOrigin, Caller, Delivery, Forward, ShardMessage, UnblockReason, WaiterId};
 use crate::tracking;
 
-use super::scatter_gather::{Answer, Question};
+use super::scatter_gather::{CoreRequest, CoreResponse};
 
 /// A message between two cores of a node.
 pub enum Message {
@@ -37,19 +37,19 @@ pub enum Message {
     /// The next delivery, for the receiver's shard.
     Deliver(Arc<Delivery>),
     /// A batch of the receiver's that was refused.
-    Refused(Arc<Local>, Unavailable),
+    Refused(Arc<BatchOrigin>, Unavailable),
     /// The replies to a batch of the receiver's may leave, or it is not known whether every voter
     /// has it.
-    Released(Arc<Local>, bool),
+    Released(Arc<BatchOrigin>, bool),
     /// A batch of the receiver's was answered by another node.
-    AnsweredElsewhere(Arc<Local>, Arc<Answers>),
+    RepliesFromLeader(Arc<BatchOrigin>, Arc<ProxyReplies>),
     /// To the Raft core: a reply to a client of another node.
     Proxied(Caller, Vec<u8>),
     /// The sender's shard has captured its part of the checkpoint, or could not.
     Captured(Result<(), String>),
     /// To the Raft core: the sender's shard has taken its part of a digest, in so many
     /// microseconds.
-    Digested(Point, u64),
+    Digested(DigestSample, u64),
     /// From the Raft core: all that the log held before this start has been delivered.
     Replayed,
     /// To the Raft core: the sender's shard has run all of that.
@@ -57,22 +57,22 @@ pub enum Message {
     /// The first read index since the start has been delivered. To a Raft core without a shard: its catalog is current.
     CaughtUp,
     /// The node serves from now on.
-    Open,
+    StartServing,
     /// From the Raft core: how the node stands.
     Status(NodeStatus),
     /// To the Raft core, where it has no shard: the catalog is this from now on.
     Catalog(Arc<Catalog>),
     /// A question, with the number that its answer bears.
-    Question(u64, Box<Question>),
-    Answer(u64, Box<Answer>),
+    Request(u64, Box<CoreRequest>),
+    Response(u64, Box<CoreResponse>),
     /// A command of this connection of the receiver's was slow.
     Slow(u64, Box<SlowEntry>),
     /// What clients of the sender asked, for the receiver's that watch (`MONITOR`): lines.
-    Shown(Vec<u8>),
+    MonitorLines(Vec<u8>),
     /// From shard to shard.
     Shard(ShardMessage),
     /// The command of a client of the receiver's waits for a key from now on.
-    Waits(Caller, Wait),
+    Blocked(Caller, Wait),
     /// To a shard of the leader: it is to look for keys whose removal frees so many bytes.
     FindVictims(u64),
     /// What it found; to the Raft core.
@@ -80,9 +80,9 @@ pub enum Message {
     /// To the Raft core of a follower: `__touch` commands for the leader.
     Touched(Vec<u8>),
     /// To the core whose shard keeps the waiter: its wait ends.
-    EndWait(WaiterId, Ending),
+    Unblock(WaiterId, UnblockReason),
     /// The same: its user has changed.
-    Revised(WaiterId, Arc<User>),
+    UserChanged(WaiterId, Arc<User>),
     /// To the Raft core: commands for other groups.
     Forward(Vec<Forward>),
     /// Their replies, for the receiver's connections.
@@ -90,7 +90,7 @@ pub enum Message {
     /// From the Raft core: where the groups' leaders are.
     Routes(Routes),
     PubSub(pubsub::Message),
-    Tracking(Box<tracking::News>),
+    Tracking(Box<tracking::TrackingMessage>),
     Psync(psync::Message),
     Eventual(eventual::Message),
 }
@@ -111,10 +111,10 @@ impl From<&Outgoing> for Message {
     fn from(outgoing: &Outgoing) -> Message {
         match outgoing {
             Outgoing::Deliver(delivery) => Message::Deliver(delivery.clone()),
-            Outgoing::Refuse(local, why) => Message::Refused(local.clone(), why.clone()),
-            Outgoing::Release(local, known) => Message::Released(local.clone(), *known),
-            Outgoing::Answer(local, answers) => {
-                Message::AnsweredElsewhere(local.clone(), answers.clone())
+            Outgoing::Refuse(local, reason) => Message::Refused(local.clone(), reason.clone()),
+            Outgoing::Release(local, is_acked) => Message::Released(local.clone(), *is_acked),
+            Outgoing::Replies(local, replies) => {
+                Message::RepliesFromLeader(local.clone(), replies.clone())
             }
         }
     }
@@ -126,8 +126,8 @@ impl From<pubsub::Message> for Message {
     }
 }
 
-impl From<tracking::News> for Message {
-    fn from(message: tracking::News) -> Message {
+impl From<tracking::TrackingMessage> for Message {
+    fn from(message: tracking::TrackingMessage) -> Message {
         Message::Tracking(message.into())
     }
 }

@@ -2,17 +2,17 @@
 //!
 //! Not done here: what happens in a turn (`event_loop`), what clients ask for (`request`).
 
+pub mod admission;
 pub mod auth_throttle;
-pub mod barrier;
 pub mod engine;
 pub mod event;
 pub mod eventual_host;
+mod expiry;
 pub mod message;
 pub mod monitors;
 pub mod oom;
 pub mod outbox;
-pub mod partition;
-mod removals;
+pub mod routing_state;
 pub mod scatter_gather;
 pub mod shared;
 pub mod slot_scan;

@@ -12,30 +12,30 @@ use crate::resp::Args;
 #[derive(Debug)]
 pub struct Monitors {
     /// Somebody watches, on some core.
-    pub are_there: bool,
+    pub is_active: bool,
     /// By core: whether somebody watches there, and the lines that it was not sent yet.
     cores: Vec<(bool, Vec<u8>)>,
     /// Connections of this core that watch.
-    pub own: Vec<u64>,
+    pub local: Vec<u64>,
 }
 
 impl Monitors {
     pub fn new(cores: usize) -> Monitors {
         Monitors {
-            are_there: false,
+            is_active: false,
             cores: vec![(false, Vec::new()); cores],
-            own: Vec::new(),
+            local: Vec::new(),
         }
     }
 
     /// Somebody on `core` watches from now on, or nobody any more.
-    pub fn follow(&mut self, core: usize, watches: bool) {
-        self.cores[core] = (watches, Vec::new());
-        self.are_there = self.cores.iter().any(|(watches, _)| *watches);
+    pub fn set_monitored(&mut self, core: usize, has_monitors: bool) {
+        self.cores[core] = (has_monitors, Vec::new());
+        self.is_active = self.cores.iter().any(|(has_monitors, _)| *has_monitors);
     }
 
     /// Shows a request. `now_us` is Unix time, `address` the client's.
-    pub fn show(&mut self, now_us: u64, db: u8, address: &str, name: &[u8], args: Args<'_>) {
+    pub fn record(&mut self, now_us: u64, db: u8, address: &str, name: &[u8], args: Args<'_>) {
         let mut line = format!(
             "+{}.{:06} [{db} {address}]",
             now_us / 1_000_000,
@@ -43,18 +43,18 @@ impl Monitors {
         );
         quote(name, &mut line);
         for at in 1..args.len() {
-            quote(secret::shown(name, args, at), &mut line);
+            quote(secret::redacted_arg(name, args, at), &mut line);
         }
         line.push_str("\r\n");
-        for (watches, lines) in &mut self.cores {
-            if *watches {
+        for (has_monitors, lines) in &mut self.cores {
+            if *has_monitors {
                 lines.extend_from_slice(line.as_bytes());
             }
         }
     }
 
     /// Where the lines for each core end now.
-    pub fn ends(&self) -> Vec<usize> {
+    pub fn end_offsets(&self) -> Vec<usize> {
         self.cores.iter().map(|(_, lines)| lines.len()).collect()
     }
 

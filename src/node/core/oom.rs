@@ -28,7 +28,7 @@ pub struct OomGuard {
     /// The headroom at or below which the verdict still holds.
     full_headroom_bytes: i64,
     /// This node's `maxmemory`; 0: none.
-    own_limit_bytes: u64,
+    local_limit_bytes: u64,
     has_peers: bool,
     /// Until when, on the steady clock, a raised limit may be on its way.
     raised_until_ms: u64,
@@ -38,22 +38,22 @@ pub struct OomGuard {
 
 impl OomGuard {
     /// Follows this node's `maxmemory`.
-    pub fn set_own_limit(&mut self, bytes: u64) {
-        let before = std::mem::replace(&mut self.own_limit_bytes, bytes);
+    pub fn set_local_limit(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.local_limit_bytes, bytes);
         let is_raised = before != 0 && (bytes == 0 || bytes > before);
         if is_raised && self.is_flagged && self.has_peers {
-            self.raised_until_ms = clock::steady_ms() + RAISED_LIMIT_WAIT_MS;
+            self.raised_until_ms = clock::monotonic_ms() + RAISED_LIMIT_WAIT_MS;
         }
     }
 
     /// Follows the leader's verdict and the limit.
-    pub fn follow(&mut self, stand: &NodeStatus, usage: &MemoryUsage) {
-        let was_flagged = std::mem::replace(&mut self.is_flagged, stand.troubles.is_memory_full);
-        self.limit_bytes = stand.troubles.memory_limit_bytes;
-        self.has_peers = stand.has_peers();
+    pub fn on_status_change(&mut self, status: &NodeStatus, usage: &MemoryUsage) {
+        let was_flagged = std::mem::replace(&mut self.is_flagged, status.degraded.is_memory_full);
+        self.limit_bytes = status.degraded.memory_limit_bytes;
+        self.has_peers = status.has_peers();
         if !self.is_flagged {
             self.raised_until_ms = 0;
-        } else if stand.standing.leads() || self.limit_bytes == 0 {
+        } else if status.raft.leads() || self.limit_bytes == 0 {
             self.full_headroom_bytes = 0;
         } else if !was_flagged {
             self.full_headroom_bytes = (self.headroom_bytes(usage) + NOISE_BYTES).max(0);
@@ -73,8 +73,8 @@ impl OomGuard {
     }
 
     /// Whether memory may be available soon without any further command.
-    pub fn is_settling(&self) -> bool {
-        rt::is_discarding() || clock::steady_ms() < self.raised_until_ms
+    pub fn may_free_soon(&self) -> bool {
+        rt::is_discarding() || clock::monotonic_ms() < self.raised_until_ms
     }
 
     fn headroom_bytes(&self, usage: &MemoryUsage) -> i64 {

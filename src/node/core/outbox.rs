@@ -8,16 +8,18 @@ use bytes::Bytes;
 
 use crate::acl::User;
 use crate::changes::ChangeBuffer;
-use crate::client::{Clients, Commands, NOBODY, Wait};
+use crate::client::{Clients, Commands, INTERNAL_CLIENT, Wait};
 use crate::clock;
-use crate::command::{At, Denied, EXEC, Fanout, Flags, Listener, Spec, custom, mutation, secret};
+use crate::command::{
+    ChangeOrigin, Denied, EXEC, Fanout, Flags, Listener, Spec, custom, mutation, secret,
+};
 use crate::config::Config;
 use crate::keyspace::{Change, Event, Events, OrderSlice};
 use crate::layout::Layout;
 use crate::metrics::{
-    COMMAND, CoreMetrics, FAST_COMMAND, Refusal, SlowEntry, Timing, short_bytes_max,
+    AclLogEntry, COMMAND, CoreMetrics, FAST_COMMAND, SlowEntry, Timing, short_bytes_max,
 };
-use crate::node::cluster::digests::Point;
+use crate::node::cluster::digests::DigestSample;
 use crate::node::raft_core::Raft;
 use crate::psync::Primary;
 use crate::pubsub::{PubSub, each_change};
@@ -26,18 +28,18 @@ use crate::rt::mesh::{Mesh, Outbox};
 use crate::session::Session;
 use crate::shard::{Caller, Delivery, Forward, Host, ShardMessage, WaiterId};
 use crate::slot::SlotRange;
-use crate::tracking::{self, ClientAt, Tracking};
+use crate::tracking::{self, ClientRef, Tracking};
 use crate::value::Digest;
 
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
-use super::partition::Partition;
-use super::scatter_gather::{Answer, Question};
+use super::routing_state::RoutingState;
+use super::scatter_gather::{CoreRequest, CoreResponse};
 use super::shared::Shared;
 
 /// The keyspace events that the change feed records.
 const FEED_EVENTS: Events = tracking::EVENTS
-    .with(Event::Besides(""))
+    .with(Event::Secondary(""))
     .with(Event::Flushed)
     .with(Event::Swapped);
 
@@ -55,14 +57,14 @@ pub(in crate::node) struct Outboxes {
     slowlog_entry_max: (usize, usize),
     slow_ids: Arc<AtomicU64>,
     latency_us_min: u64,
-    refusals_len_max: usize,
+    acl_log_len_max: usize,
     pub pubsub: PubSub,
     pub monitors: Monitors,
     pub tracking: Tracking,
     pub psync: Primary,
-    pub partition: Partition,
+    pub partition: RoutingState,
     /// The keyspace events that some observer on this node needs.
-    pub asked: Events,
+    pub wanted_events: Events,
     /// Writes the change feed, where there is one.
     pub change_buffer: Option<ChangeBuffer>,
 }
@@ -95,7 +97,7 @@ impl Outboxes {
             slowlog_entry_max: config.slowlog_entry_max(),
             slow_ids: shared.slow_ids,
             latency_us_min: 0,
-            refusals_len_max: 0,
+            acl_log_len_max: 0,
             pubsub: PubSub::new(
                 core,
                 layout,
@@ -105,8 +107,8 @@ impl Outboxes {
             monitors: Monitors::new(layout.cores),
             tracking: Tracking::new(core, layout, shared.trackers),
             psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
-            partition: Partition::new(shared.usage),
-            asked: Events::NONE,
+            partition: RoutingState::new(shared.usage),
+            wanted_events: Events::NONE,
             change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
         out.configure(config);
@@ -119,9 +121,9 @@ impl Outboxes {
         &'l mut self,
         metrics: &'l mut CoreMetrics,
         clients: &'l mut C,
-    ) -> Link<'l, C> {
-        Link {
-            out: self,
+    ) -> ShardLink<'l, C> {
+        ShardLink {
+            outbox: self,
             metrics,
             clients,
         }
@@ -141,7 +143,7 @@ impl Outboxes {
         self.slowlog_entry_max = config.slowlog_entry_max();
         let latency_ms_min = config.latency_ms_min().unwrap_or(u64::MAX);
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
-        self.refusals_len_max = config.acl_log_len_max();
+        self.acl_log_len_max = config.acl_log_len_max();
         self.slow_us_min = self.slowlog_us_min.min(self.latency_us_min);
         self.pubsub.configure(config);
         self.tracking.set_keys_max(config.tracked_keys_max());
@@ -153,71 +155,71 @@ impl Outboxes {
     #[inline]
     pub fn refresh_observers(&mut self) {
         self.tracking.refresh();
-        self.asked = match (self.tracking.is_active(), &self.change_buffer) {
+        self.wanted_events = match (self.tracking.is_active(), &self.change_buffer) {
             (false, None) => self.pubsub.events(),
             (true, None) => self.pubsub.events().or(tracking::EVENTS),
             (_, Some(_)) => self.pubsub.events().or(FEED_EVENTS),
         };
         if self.psync.is_active() {
-            self.asked = self.asked.or(Events::PASSED_ON);
+            self.wanted_events = self.wanted_events.or(Events::PROPAGATED);
         }
     }
 
     /// Counts something that a user was refused, and keeps it for `ACL LOG`.
     #[cold]
-    pub fn note_refusal(&self, metrics: &mut CoreMetrics, refused: Refused<'_>) {
+    pub fn record_denial(&self, metrics: &mut CoreMetrics, denial: AclDenial<'_>) {
         let now_ms = clock::now_ms();
-        let refusal = Refusal {
+        let refusal = AclLogEntry {
             id: 0,
             count: 1,
-            reason: refused.reason,
-            context: refused.context,
-            object: refused.object.to_vec(),
-            user: refused.user.to_vec(),
-            client: refused.client,
+            reason: denial.reason,
+            context: denial.context,
+            object: denial.object.to_vec(),
+            user: denial.user.to_vec(),
+            client: denial.client,
             first_ms: now_ms,
             last_ms: now_ms,
         };
-        let place = (self.core, self.layout.cores);
-        metrics.refused(refusal, place, self.refusals_len_max);
+        let core_position = (self.core, self.layout.cores);
+        metrics.record_denial(refusal, core_position, self.acl_log_len_max);
     }
 
     /// Whether `MONITOR` or the slow log want to hear of every command that a script calls.
-    pub fn watches_calls(&self) -> bool {
-        self.monitors.are_there || self.slowlog_us_min == 0
+    pub fn observes_script_calls(&self) -> bool {
+        self.monitors.is_active || self.slowlog_us_min == 0
     }
 
     /// Keeps a command of a connection of this core in the slow log and the latency monitor, if it took long
     /// enough for them.
     #[cold]
-    pub fn note_slow(
+    pub fn record_slow(
         &self,
         metrics: &mut CoreMetrics,
         spec: &Spec,
         args: Args<'_>,
-        us: u64,
+        elapsed_us: u64,
         session: Option<&Session>,
     ) {
-        if let Some(entry) = self.slow_entry(metrics, spec, args, us) {
-            self.keep_slow(metrics, entry, session);
+        if let Some(entry) = self.slow_entry(metrics, spec, args, elapsed_us) {
+            self.push_slow_entry(metrics, entry, session);
         }
     }
 
     /// The same for a command of any core. The entry goes to the connection's, which knows its address and keeps
     /// its entries in order.
     #[cold]
-    pub fn note_slow_of(
+    pub fn record_slow_for(
         &mut self,
         metrics: &mut CoreMetrics,
         (spec, args): (&Spec, Args<'_>),
-        us: u64,
+        elapsed_us: u64,
         (core, client): (usize, u64),
     ) {
-        match self.slow_entry(metrics, spec, args, us) {
+        match self.slow_entry(metrics, spec, args, elapsed_us) {
             Some(entry) if core < self.layout.cores => {
                 self.send(core, Message::Slow(client, entry.into()));
             }
-            Some(entry) => self.keep_slow(metrics, entry, None),
+            Some(entry) => self.push_slow_entry(metrics, entry, None),
             None => {}
         }
     }
@@ -229,42 +231,42 @@ impl Outboxes {
         metrics: &mut CoreMetrics,
         spec: &Spec,
         args: Args<'_>,
-        us: u64,
+        elapsed_us: u64,
     ) -> Option<SlowEntry> {
         if spec.id == EXEC || spec.name == "with" {
             return None;
         }
         let time_s = clock::now_ms() / 1000;
-        if us >= self.latency_us_min {
+        if elapsed_us >= self.latency_us_min {
             let event = match spec.flags.has(Flags::FAST) {
                 true => FAST_COMMAND,
                 false => COMMAND,
             };
-            metrics.events.note(event, time_s, us / 1000);
+            metrics.events.record(event, time_s, elapsed_us / 1000);
         }
-        let (spec, args) = custom::stands_for(spec, args);
+        let (spec, args) = custom::resolve_placeholder(spec, args);
         let is_skipped = spec.flags.has(Flags::SKIP_SLOWLOG) || spec.name.starts_with("__");
-        if us < self.slowlog_us_min || is_skipped {
+        if elapsed_us < self.slowlog_us_min || is_skipped {
             return None;
         }
         let name = spec.name.split('|').next().unwrap_or_default().as_bytes();
         let typed = mutation::typed_name(spec.name, args);
         let word = |at| match at {
             0 => &typed,
-            _ => secret::shown(name, args, at),
+            _ => secret::redacted_arg(name, args, at),
         };
         Some(SlowEntry {
             id: 0,
             time_s,
-            us,
-            arguments: SlowEntry::cut(args.len(), self.slowlog_entry_max, word),
+            us: elapsed_us,
+            arguments: SlowEntry::truncate_args(args.len(), self.slowlog_entry_max, word),
             address: String::new(),
             name: Vec::new(),
         })
     }
 
     /// Adds an entry to this core's slow log.
-    pub fn keep_slow(
+    pub fn push_slow_entry(
         &self,
         metrics: &mut CoreMetrics,
         mut entry: SlowEntry,
@@ -278,10 +280,10 @@ impl Outboxes {
     }
 
     /// Tells this node's clients what a command of `by` has changed.
-    pub fn tell_changes(
+    pub fn notify_changes(
         &mut self,
         metrics: &mut CoreMetrics,
-        by: Option<ClientAt>,
+        by: Option<ClientRef>,
         spec: &Spec,
         args: Args<'_>,
         changes: &[Change],
@@ -295,16 +297,16 @@ impl Outboxes {
         }
         self.pubsub.notify(spec, args, changes);
         if self.tracking.is_active() {
-            self.tracking.note_changed(by, changes, &mut self.mail);
+            self.tracking.on_changes(by, changes, &mut self.mail);
         }
     }
 
     /// Shows those who watch what a script calls.
     #[inline]
-    pub fn show_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
-        if self.monitors.are_there && !spec.flags.has(Flags::ADMIN) {
+    pub fn monitor_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        if self.monitors.is_active && !spec.flags.has(Flags::ADMIN) {
             self.monitors
-                .show(clock::now_us(), db, "lua", args.get(0), args);
+                .record(clock::now_us(), db, "lua", args.get(0), args);
         }
     }
 
@@ -319,20 +321,20 @@ impl Outboxes {
     }
 
     /// Shows lines to those of this core who watch.
-    pub fn show(&mut self, lines: &[u8]) {
-        let watching = self.monitors.own.iter().copied();
-        self.pubsub.push_encoded(lines, watching);
+    pub fn push_monitor_lines(&mut self, lines: &[u8]) {
+        let monitors = self.monitors.local.iter().copied();
+        self.pubsub.push_encoded(lines, monitors);
     }
 
     /// Connection `id` is no monitor any more.
-    pub fn end_monitor(&mut self, id: u64) {
-        self.monitors.own.retain(|own| *own != id);
-        if self.monitors.own.is_empty() {
+    pub fn remove_monitor(&mut self, id: u64) {
+        self.monitors.local.retain(|monitor| *monitor != id);
+        if self.monitors.local.is_empty() {
             for core in 0..self.layout.cores {
                 // Nobody waits for the answers.
                 self.send(
                     core,
-                    Message::Question(0, Question::Watch(self.core, false).into()),
+                    Message::Request(0, CoreRequest::Monitor(self.core, false).into()),
                 );
             }
         }
@@ -340,15 +342,15 @@ impl Outboxes {
 
     /// A client of another node is answered.
     #[cold]
-    fn answer_guest(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
+    fn reply_proxied(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
         write(&mut reply);
         self.send(self.layout.raft_core, Message::Proxied(*caller, reply));
     }
 
     /// Answers a core's question.
-    pub fn answer(&mut self, core: usize, number: u64, answer: Answer) {
-        self.send(core, Message::Answer(number, Box::new(answer)));
+    pub fn respond(&mut self, core: usize, request_id: u64, response: CoreResponse) {
+        self.send(core, Message::Response(request_id, Box::new(response)));
     }
 
     pub(in crate::node) fn flush(&mut self) {
@@ -362,7 +364,7 @@ impl Outboxes {
             if core != self.core
                 && let Some(lines) = self.monitors.take(core)
             {
-                self.mail.mesh.send(core, Message::Shown(lines));
+                self.mail.mesh.send(core, Message::MonitorLines(lines));
             }
         }
         for core in 0..self.layout.cores {
@@ -385,7 +387,7 @@ impl Outboxes {
 }
 
 /// Something that a user was refused, in the words of `ACL LOG`.
-pub(in crate::node) struct Refused<'r> {
+pub(in crate::node) struct AclDenial<'r> {
     pub reason: &'static str,
     pub context: &'static str,
     pub object: &'r [u8],
@@ -394,51 +396,51 @@ pub(in crate::node) struct Refused<'r> {
 }
 
 /// Where a shard's replies and messages go while it runs.
-pub(in crate::node) struct Link<'l, C> {
-    pub out: &'l mut Outboxes,
+pub(in crate::node) struct ShardLink<'l, C> {
+    pub outbox: &'l mut Outboxes,
     pub metrics: &'l mut CoreMetrics,
     pub clients: &'l mut C,
 }
 
-impl<C: Clients> Listener for Link<'_, C> {
+impl<C: Clients> Listener for ShardLink<'_, C> {
     #[inline]
-    fn asked(&self) -> Events {
-        self.out.asked
+    fn wanted_events(&self) -> Events {
+        self.outbox.wanted_events
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
-        self.out.pubsub.publish_nested(spec, args, fanout);
+        self.outbox.pubsub.publish_nested(spec, args, fanout);
     }
 
     #[inline]
     fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
-        self.out.show_call(db, spec, args);
+        self.outbox.monitor_script_call(db, spec, args);
     }
 
     fn crosses_slots(&mut self) {
-        self.out.partition.note_cross_slot("script");
+        self.outbox.partition.record_cross_slot("script");
     }
 
-    fn changed(&mut self, at: At, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         self.changed_by(None, at, spec, args, changes);
     }
 }
 
-impl<C: Clients> Host for Link<'_, C> {
+impl<C: Clients> Host for ShardLink<'_, C> {
     fn changed_by(
         &mut self,
         caller: Option<&Caller>,
-        at: At,
+        at: ChangeOrigin,
         spec: &Spec,
         args: Args<'_>,
         changes: Vec<Change>,
     ) {
-        let by = caller.and_then(ClientAt::of);
-        self.out
-            .tell_changes(self.metrics, by, spec, args, &changes);
-        if let Some(change_buffer) = &mut self.out.change_buffer {
+        let by = caller.and_then(ClientRef::of);
+        self.outbox
+            .notify_changes(self.metrics, by, spec, args, &changes);
+        if let Some(change_buffer) = &mut self.outbox.change_buffer {
             each_change(spec, args, &changes, |name, db, key| {
-                change_buffer.note(at, db, name, key);
+                change_buffer.record(at, db, name, key);
             });
         }
     }
@@ -455,78 +457,80 @@ impl<C: Clients> Host for Link<'_, C> {
         let Some(caller) = caller else {
             return;
         };
-        let client = match caller.origin() == self.out.core {
+        let client = match caller.origin() == self.outbox.core {
             true => self
                 .clients
                 .client(caller.client)
                 .map(|client| client.line()),
             false => None,
         };
-        let refused = Refused {
+        let denial = AclDenial {
             reason: denied.reason.name(),
             context: "lua",
             object: denied.object(spec, args),
             user: user.name(),
             client: client.unwrap_or_default(),
         };
-        self.out.note_refusal(self.metrics, refused);
+        self.outbox.record_denial(self.metrics, denial);
     }
 
     #[inline]
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        if origin == self.out.core {
+        if origin == self.outbox.core {
             if let Some(client) = self.clients.client(caller.client) {
-                let bytes = client.answer_caller(caller, write);
-                self.metrics.turn.write(bytes);
+                let bytes = client.complete_caller(caller, write);
+                self.metrics.iteration.charge_reply(bytes);
             }
             return;
         }
-        if caller.client == NOBODY {
+        if caller.client == INTERNAL_CLIENT {
             return;
         }
-        let Some(replies) = self.out.replies.get_mut(origin) else {
-            return self.out.answer_guest(caller, write);
+        let Some(replies) = self.outbox.replies.get_mut(origin) else {
+            return self.outbox.reply_proxied(caller, write);
         };
         let before = replies.bytes.len();
         write(&mut replies.bytes);
         let bytes = replies.bytes.len() - before;
         replies.callers.push((*caller, bytes as u32));
-        self.metrics.turn.write(bytes);
+        self.metrics.iteration.charge_reply(bytes);
     }
 
     fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
-        if origin == self.out.core {
+        if origin == self.outbox.core {
             if let Some(client) = self.clients.client(caller.client) {
-                self.metrics.turn.write(client.answer_shared(caller, value));
+                self.metrics
+                    .iteration
+                    .charge_reply(client.complete_shared(caller, value));
             }
-        } else if let Some(replies) = self.out.replies.get_mut(origin) {
+        } else if let Some(replies) = self.outbox.replies.get_mut(origin) {
             replies.shared.push((*caller, value.clone()));
         } else {
             self.reply(origin, caller, &mut |out| encode_bulk(value, out));
         }
     }
 
-    fn slots_changed(&mut self, at: At, before: SlotRange, after: SlotRange) {
-        if let Some(change_buffer) = &mut self.out.change_buffer {
-            change_buffer.note_split(at, before, after);
+    fn slots_changed(&mut self, at: ChangeOrigin, before: SlotRange, after: SlotRange) {
+        if let Some(change_buffer) = &mut self.outbox.change_buffer {
+            change_buffer.record_split(at, before, after);
         }
     }
 
-    fn recovered(&mut self, at: At, generation: u32) {
-        if let Some(change_buffer) = &mut self.out.change_buffer {
-            change_buffer.note_recovery(at, generation);
+    fn recovered(&mut self, at: ChangeOrigin, generation: u32) {
+        if let Some(change_buffer) = &mut self.outbox.change_buffer {
+            change_buffer.record_recovery(at, generation);
         }
     }
 
     fn misrouted(&mut self, origin: usize, forward: Forward) {
-        match origin < self.out.layout.cores {
-            true => self.out.partition.forwards.push(forward),
+        match origin < self.outbox.layout.cores {
+            true => self.outbox.partition.forwards.push(forward),
             // An empty reply has the client's node send it elsewhere.
-            false => self.out.answer_guest(&forward.caller, &mut |_| {}),
+            false => self.outbox.reply_proxied(&forward.caller, &mut |_| {}),
         }
     }
 
-    fn waits(
+    fn blocked(
         &mut self,
         origin: usize,
         caller: &Caller,
@@ -534,22 +538,26 @@ impl<C: Clients> Host for Link<'_, C> {
         may_end_now: bool,
     ) -> bool {
         let wait = Wait {
-            shard: self.out.layout.shard_on(self.out.core).unwrap_or_default(),
+            shard: self
+                .outbox
+                .layout
+                .shard_on(self.outbox.core)
+                .unwrap_or_default(),
             waiter,
             may_end_now,
         };
-        if origin != self.out.core {
-            self.out.send(origin, Message::Waits(*caller, wait));
+        if origin != self.outbox.core {
+            self.outbox.send(origin, Message::Blocked(*caller, wait));
             return true;
         }
         let client = self.clients.client(caller.client);
-        client.map(|client| client.waits(wait)).is_some()
+        client.map(|client| client.set_blocked(wait)).is_some()
     }
 
-    fn wrote(&mut self, origin: usize, caller: &Caller, index: u64) {
-        if origin != self.out.core {
+    fn served_at(&mut self, origin: usize, caller: &Caller, index: u64) {
+        if origin != self.outbox.core {
             // Clients of other nodes are told with their replies.
-            if let Some(replies) = self.out.replies.get_mut(origin) {
+            if let Some(replies) = self.outbox.replies.get_mut(origin) {
                 replies.written.push((caller.client, index));
             }
         } else if let Some(client) = self.clients.client(caller.client) {
@@ -557,57 +565,59 @@ impl<C: Clients> Host for Link<'_, C> {
         }
     }
 
-    fn unblocked(&mut self, (core, number): (usize, u64), did: bool) {
-        let count = usize::from(did);
-        self.out.answer(core, number, Answer::Count(count));
+    fn unblocked(&mut self, (core, request_id): (usize, u64), was_blocked: bool) {
+        let count = usize::from(was_blocked);
+        self.outbox
+            .respond(core, request_id, CoreResponse::Count(count));
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
         if matches!(
             message,
-            ShardMessage::Results(_) | ShardMessage::Home { .. }
+            ShardMessage::Results(_) | ShardMessage::Return { .. }
         ) {
             // They become replies: see `Outboxes::flush`.
-            self.out.pubsub.send_to_cores(&mut self.out.mail);
+            self.outbox.pubsub.send_to_cores(&mut self.outbox.mail);
         }
-        let core = self.out.layout.core_of(shard);
-        self.out.send(core, Message::Shard(message));
+        let core = self.outbox.layout.core_of(shard);
+        self.outbox.send(core, Message::Shard(message));
     }
 
-    fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64) {
-        let part = Point {
+    fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, elapsed_us: u64) {
+        let part = DigestSample {
             index,
             slice,
             digest,
         };
-        let raft_core = self.out.layout.raft_core;
-        self.out.send(raft_core, Message::Digested(part, us));
+        let raft_core = self.outbox.layout.raft_core;
+        self.outbox
+            .send(raft_core, Message::Digested(part, elapsed_us));
     }
 
     #[inline]
-    fn applies(&mut self, delivery: Option<&Delivery>) {
+    fn set_delivery(&mut self, delivery: Option<&Delivery>) {
         let entry = delivery.filter(|delivery| !delivery.payload.is_empty());
         let entry = entry.map(|entry| (entry.index, entry.now_ms));
-        self.out.pubsub.applies(entry);
+        self.outbox.pubsub.set_entry(entry);
     }
 
     #[inline]
-    fn is_turn_over(&self) -> bool {
-        self.metrics.turn.is_over()
+    fn should_yield(&self) -> bool {
+        self.metrics.iteration.is_exhausted()
     }
 
     #[inline]
     fn charge(&mut self, ns: u64) {
-        self.metrics.turn.charge(ns);
+        self.metrics.iteration.charge(ns);
     }
 
     #[inline]
     fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.metrics.time(self.out.is_short(spec, args))
+        self.metrics.time(self.outbox.is_short(spec, args))
     }
 
     #[inline]
-    fn ran(
+    fn record_command(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
@@ -619,16 +629,16 @@ impl<C: Clients> Host for Link<'_, C> {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        if self.out.tracking.is_active() && error.is_none() {
-            self.out
+        if self.outbox.tracking.is_active() && error.is_none() {
+            self.outbox
                 .tracking
-                .note_ran(spec, args, caller, &mut self.out.mail);
+                .on_command(spec, args, caller, &mut self.outbox.mail);
         }
-        let us = self.metrics.ran(spec.id, timing, error);
-        if let (Some(us), Some(caller)) = (us, caller)
-            && us >= self.out.slow_us_min
+        let elapsed_us = self.metrics.record_call(spec.id, timing, error);
+        if let (Some(elapsed_us), Some(caller)) = (elapsed_us, caller)
+            && elapsed_us >= self.outbox.slow_us_min
         {
-            self.note_slow(spec, args, caller, us);
+            self.record_slow(spec, args, caller, elapsed_us);
         }
     }
 
@@ -640,46 +650,47 @@ impl<C: Clients> Host for Link<'_, C> {
         caller: Option<&Caller>,
         timing: Timing,
     ) -> u64 {
-        if self.out.tracking.is_active() {
-            self.out
+        if self.outbox.tracking.is_active() {
+            self.outbox
                 .tracking
-                .note_ran(spec, args, caller, &mut self.out.mail);
+                .on_command(spec, args, caller, &mut self.outbox.mail);
         }
         let ns = timing.end().map_or(0, |(ns, _)| ns);
-        self.metrics.turn.spend(ns);
+        self.metrics.iteration.spend(ns);
         ns
     }
 
     #[inline]
     fn ran_split(&mut self, spec: &Spec, bytes: &[u8], caller: Option<&Caller>, ns: u64) {
-        self.metrics.ran_split(spec.id, ns);
-        if let Some(caller) = caller.filter(|_| ns / 1000 >= self.out.slow_us_min) {
+        self.metrics.record_split_call(spec.id, ns);
+        if let Some(caller) = caller.filter(|_| ns / 1000 >= self.outbox.slow_us_min) {
             let mut spans = Vec::new();
             if let Some(args) =
                 mutation::head(bytes).and_then(|head| mutation::args(bytes, head, &mut spans))
             {
-                self.note_slow(spec, args, caller, ns / 1000);
+                self.record_slow(spec, args, caller, ns / 1000);
             }
         }
     }
 
     #[inline]
     fn wrote_bytes(&mut self, bytes: usize) {
-        self.metrics.turn.write(bytes);
+        self.metrics.iteration.charge_reply(bytes);
     }
 }
 
-impl<C: Clients> Link<'_, C> {
+impl<C: Clients> ShardLink<'_, C> {
     #[cold]
-    fn note_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, us: u64) {
-        if caller.origin() != self.out.core {
+    fn record_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, elapsed_us: u64) {
+        if caller.origin() != self.outbox.core {
             let client = (caller.origin(), caller.client);
             return self
-                .out
-                .note_slow_of(self.metrics, (spec, args), us, client);
+                .outbox
+                .record_slow_for(self.metrics, (spec, args), elapsed_us, client);
         }
         let client = self.clients.client(caller.client);
         let session = client.map(|client| &client.session);
-        self.out.note_slow(self.metrics, spec, args, us, session);
+        self.outbox
+            .record_slow(self.metrics, spec, args, elapsed_us, session);
     }
 }

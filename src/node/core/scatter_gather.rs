@@ -5,30 +5,32 @@ use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 
-use crate::client::FollowReport;
+use crate::client::SourceLinkStatus;
 use crate::config::Name;
-use crate::eventual::{self, Held};
-use crate::metrics::{CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, Refusal, SlowEntry};
-use crate::node::cluster::acks::Awaited;
+use crate::eventual::{self, ReplicaStats};
+use crate::metrics::{
+    AclLogEntry, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, SlowEntry,
+};
+use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{Change, ClusterView};
 use crate::node::raft_core::Save;
 use crate::psync::{ReplicaView, Started, SyncRequest};
-use crate::pubsub::{Audience, Listened, PeerAnswer, Query};
+use crate::pubsub::{ChannelCounts, PeerResponder, Query, SubscriptionStats};
 use crate::resp::Error;
 use crate::rt::mesh::Outbox;
 use crate::session::Redirect;
-use crate::tracking::Tracked;
+use crate::tracking::TrackingStats;
 
-use super::barrier::Pause;
+use super::admission::Pause;
 use super::message::{Mailbox, Message};
 use super::slot_scan::SlotScan;
 
 /// What one core asks another.
 #[derive(Debug, Clone)]
-pub enum Question {
+pub enum CoreRequest {
     /// What is measured.
     Report,
     /// The same without the statistics of each command, whose histograms take most of the time.
@@ -48,7 +50,7 @@ pub enum Question {
     /// With names: of these events alone.
     ResetLatencies(Vec<Vec<u8>>),
     /// Remove keys that are past their expiry, or leave them until somebody asks for them.
-    RemoveExpired(bool),
+    SetActiveExpire(bool),
     /// Read every value of the shard anew from its image.
     Reload,
     /// Raft core: show this replication id from now on.
@@ -57,11 +59,11 @@ pub enum Question {
     SlowLog,
     ResetSlowLog,
     /// What users were refused, or that it be forgotten.
-    Refusals,
-    ResetRefusals,
+    AclLog,
+    ResetAclLog,
     /// Raft core: how many other nodes have a write, and those in other groups by their log indexes, once they are
     /// enough or after so many ms.
-    Copies(Awaited, Vec<(u16, u64)>, u64),
+    Acks(ReplicaWait, Vec<(u16, u64)>, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(Save),
     /// Raft core: start a `SYNC` or `PSYNC`.
@@ -69,22 +71,22 @@ pub enum Question {
     /// End what the client with this `CLIENT ID` waits for, with an error or as its timeout would.
     Unblock(u64, bool),
     /// What the receiver knows the connection with this `CLIENT ID` by.
-    Seek(u64),
+    FindClient(u64),
     /// Give up what a SHUTDOWN waits for.
     AbortShutdown,
     /// Names that are listened to.
-    Audience(Query),
+    Subscriptions(Query),
     /// Raft core: the same of the other nodes.
-    PeersAudience(Query),
+    PeerSubscriptions(Query),
     /// A client of this core watches what others ask from now on (`MONITOR`), or none any more.
-    Watch(usize, bool),
+    Monitor(usize, bool),
     /// Raft core: how it sees the cluster.
     Cluster,
     /// Raft core: the same, with the leader's word on which members are there.
     Members,
     /// Raft core: change the cluster.
     Change(Change),
-    Eventual(eventual::Question),
+    Eventual(eventual::ReplicaRequest),
     /// The shard's core: keys of its own that lie in a slot, or how many.
     SlotKeys {
         db: u8,
@@ -95,20 +97,20 @@ pub enum Question {
 
 /// What a core answers.
 #[derive(Debug)]
-pub enum Answer {
+pub enum CoreResponse {
     Report(Box<Report>),
     Lines(Vec<String>),
     Slow(Vec<SlowEntry>),
-    Refusals(Vec<Refusal>),
+    AclLog(Vec<AclLogEntry>),
     Count(usize),
     /// The connection that was asked for, if it is on the core that answers.
     Client(Option<Redirect>),
     Cluster(Box<ClusterView>, Box<Topology>),
     /// So many other nodes have it.
-    Copies(usize),
+    Acks(usize),
     Keys(Vec<Vec<u8>>),
-    Audience(Audience),
-    Eventual(eventual::Answer),
+    Subscriptions(ChannelCounts),
+    Eventual(eventual::ReplicaResponse),
     Sync(Started),
     /// A line that says what has begun.
     Status(&'static str),
@@ -129,8 +131,8 @@ pub struct Report {
     /// Of these wait for something: a key, a pause's end, other nodes.
     pub blocked: usize,
     /// Keys of this core's shard that are waited for, and clients that wait with a timeout.
-    pub keys_awaited: usize,
-    pub timeouts: usize,
+    pub blocking_keys: usize,
+    pub clients_with_timeout: usize,
     /// Clients that `WATCH`, and a hash of each key that they watch: cores may share keys.
     pub watching: usize,
     pub watched_keys: Vec<u64>,
@@ -142,17 +144,17 @@ pub struct Report {
     /// What connections hold of requests and replies.
     pub clients_bytes: u64,
     pub keyspace: Vec<KeyspaceInfo>,
-    pub eventual: Held,
+    pub eventual: ReplicaStats,
     /// From the Raft core: what it knows of the other nodes' eventual databases.
     pub eventual_fields: Vec<(String, String)>,
-    pub listening: Listened,
-    pub tracked: Tracked,
+    pub subscriptions: SubscriptionStats,
+    pub tracked: TrackingStats,
     /// From the core that knows how the server is followed which the cluster follows.
-    pub following: Option<FollowReport>,
+    pub source_link: Option<SourceLinkStatus>,
     /// From the Raft core: servers of Redis that follow this node.
     pub replicas: Vec<ReplicaView>,
     /// From the Raft core: how long heartbeats took to each node and back.
-    pub trips: Vec<(u64, Histogram)>,
+    pub round_trips: Vec<(u64, Histogram)>,
     /// From the Raft core.
     pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
     pub topology: Topology,
@@ -175,30 +177,30 @@ pub struct Filter {
 
 /// Questions under way that this core asked.
 #[derive(Default)]
-pub struct Gathers {
-    next: u64,
-    under_way: HashMap<u64, Gather>,
+pub struct ScatterGather {
+    last_id: u64,
+    in_flight: HashMap<u64, Gather>,
     /// Walks of this core's shard, for any core, oldest first. Each is one that a client waits
     /// for, and what a client may wait for is bounded.
     pub(in crate::node) scans: VecDeque<SlotScan>,
     /// Questions about this core's keyspace that came while it was lent, with who asked and the number
     /// of the question. Bounded as the walks are.
-    pub(in crate::node) postponed: Vec<(usize, u64, Box<Question>)>,
-    pub(in crate::node) worked: Worked,
+    pub(in crate::node) postponed: Vec<(usize, u64, Box<CoreRequest>)>,
+    pub(in crate::node) task_responses: TaskResponses,
 }
 
 /// Answers that tasks of this core worked for: whom to, under which number. What a client may wait
 /// for bounds them.
 #[derive(Clone, Default)]
-pub struct Worked(Rc<RefCell<Vec<(usize, u64, Answer)>>>);
+pub struct TaskResponses(Rc<RefCell<Vec<(usize, u64, CoreResponse)>>>);
 
-impl Worked {
+impl TaskResponses {
     /// Leaves an answer for the core's main task, which is to be woken.
-    pub fn push(&self, from: usize, number: u64, answer: Answer) {
-        self.0.borrow_mut().push((from, number, answer));
+    pub fn push(&self, from: usize, id: u64, response: CoreResponse) {
+        self.0.borrow_mut().push((from, id, response));
     }
 
-    pub fn take(&self) -> Vec<(usize, u64, Answer)> {
+    pub fn take(&self) -> Vec<(usize, u64, CoreResponse)> {
         self.0.take()
     }
 
@@ -211,14 +213,14 @@ impl Worked {
 pub struct Gather {
     pub client: u64,
     pub seq: u32,
-    pub purpose: Purpose,
-    pub answers: Vec<Answer>,
+    pub continuation: Continuation,
+    pub responses: Vec<CoreResponse>,
     missing: usize,
 }
 
 /// What is made of the answers.
 #[derive(Debug, Clone)]
-pub enum Purpose {
+pub enum Continuation {
     /// `INFO` with these sections.
     Info(Vec<String>),
     MemoryStats,
@@ -237,7 +239,7 @@ pub enum Purpose {
     SlowEntries(usize),
     SlowCount,
     /// `ACL LOG` with at most so many entries.
-    Refusals(usize),
+    AclLog(usize),
     /// `CLIENT KILL` in its old form answers OK, in its new one a count.
     Killed {
         old_form: bool,
@@ -246,7 +248,7 @@ pub enum Purpose {
     /// `CONFIG SET`, which is answered after a barrier: by then every core has the node status that results from it.
     Configured,
     /// `WAIT`, `WAITAOF`
-    Copies(Awaited),
+    Acks(ReplicaWait),
     /// `BGSAVE`, `BGREWRITEAOF`: the status that is answered.
     Status,
     /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete; with `FORCE` also without.
@@ -264,78 +266,78 @@ pub enum Purpose {
     /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`
     SlotKeys,
     /// `PUBSUB ..`
-    Audience(Query),
+    Subscriptions(Query),
     /// The same, which another node asks.
-    AudienceForPeer(PeerAnswer),
+    SubscriptionsForPeer(PeerResponder),
     /// A script that may publish, which comes again with the counts.
-    Census,
+    SubscriberCounts,
     /// `MONITOR`
-    Watch,
+    Monitor,
     /// `CLIENT TRACKING`, which comes again with whom it names.
-    Seek,
+    FindClient,
     Sentinel(SentinelQuery),
     /// `SYNC`, `PSYNC`
     Sync,
     Eventual(eventual::Join),
     /// `CONFIG SET` of which databases are eventual, with all settings that go with it.
-    Declare(Vec<(String, String)>),
+    DeclareEventual(Vec<(String, String)>),
 }
 
-impl Gathers {
+impl ScatterGather {
     /// Sends each core its question. The reply goes to this client and place. Returns the number of the gather.
     pub fn scatter(
         &mut self,
         mail: &mut Mailbox,
         (client, seq): (u64, u32),
-        purpose: Purpose,
-        questions: impl IntoIterator<Item = (usize, Question)>,
+        continuation: Continuation,
+        requests: impl IntoIterator<Item = (usize, CoreRequest)>,
     ) -> u64 {
-        self.next += 1;
+        self.last_id += 1;
         let mut missing = 0;
-        for (core, question) in questions {
+        for (core, request) in requests {
             missing += 1;
-            mail.send(core, Message::Question(self.next, question.into()));
+            mail.send(core, Message::Request(self.last_id, request.into()));
         }
         let gather = Gather {
             client,
             seq,
-            purpose,
-            answers: Vec::new(),
+            continuation,
+            responses: Vec::new(),
             missing,
         };
-        self.under_way.insert(self.next, gather);
-        self.next
+        self.in_flight.insert(self.last_id, gather);
+        self.last_id
     }
 
     /// Adds an answer of this core that was not asked for.
-    pub fn add_own(&mut self, number: u64, answer: Answer) {
-        if let Some(gather) = self.under_way.get_mut(&number) {
-            gather.answers.push(answer);
+    pub fn add_local(&mut self, id: u64, response: CoreResponse) {
+        if let Some(gather) = self.in_flight.get_mut(&id) {
+            gather.responses.push(response);
         }
     }
 
-    /// Forgets the questions that `is_meant` selects, and gives them back.
-    pub fn take(&mut self, is_meant: impl Fn(&Gather) -> bool) -> Vec<Gather> {
-        let taken = self.under_way.extract_if(|_, gather| is_meant(gather));
+    /// Forgets the questions that `predicate` selects, and gives them back.
+    pub fn take(&mut self, predicate: impl Fn(&Gather) -> bool) -> Vec<Gather> {
+        let taken = self.in_flight.extract_if(|_, gather| predicate(gather));
         taken.map(|(_, gather)| gather).collect()
     }
 
     /// Takes an answer. Gives the question back when it was the last one.
-    pub fn answered(&mut self, number: u64, answer: Answer) -> Option<Gather> {
-        let gather = self.under_way.get_mut(&number)?;
-        gather.answers.push(answer);
+    pub fn on_response(&mut self, id: u64, response: CoreResponse) -> Option<Gather> {
+        let gather = self.in_flight.get_mut(&id)?;
+        gather.responses.push(response);
         gather.missing -= 1;
         if gather.missing > 0 {
             return None;
         }
-        self.under_way.remove(&number)
+        self.in_flight.remove(&id)
     }
 }
 
 /// The same question for each of `cores`.
-pub fn each(
+pub fn to_each_core(
     cores: impl IntoIterator<Item = usize>,
-    question: Question,
-) -> impl Iterator<Item = (usize, Question)> {
-    cores.into_iter().map(move |core| (core, question.clone()))
+    request: CoreRequest,
+) -> impl Iterator<Item = (usize, CoreRequest)> {
+    cores.into_iter().map(move |core| (core, request.clone()))
 }

@@ -8,13 +8,13 @@ use crate::shard::Shard;
 use crate::slot::slot_of;
 
 use super::outbox::Outboxes;
-use super::scatter_gather::{Answer, Gathers};
+use super::scatter_gather::{CoreResponse, ScatterGather};
 
 /// A walk of this core's shard for another core, or for itself.
 pub(in crate::node) struct SlotScan {
     /// Whom to answer, under which number.
     pub from: usize,
-    pub number: u64,
+    pub request_id: u64,
     pub db: u8,
     pub slot: u16,
     /// Keys wanted; `None`: only their count.
@@ -22,19 +22,19 @@ pub(in crate::node) struct SlotScan {
     /// The shard's fence when the scan was requested.
     pub fence: u64,
     /// Where to go on, in the table's order.
-    pub order: u64,
+    pub cursor: u64,
     pub keys: Vec<Vec<u8>>,
     pub count: usize,
 }
 
-impl Gathers {
+impl ScatterGather {
     /// Goes on with the oldest walk under way, once a turn. Answers whether there was one to go
     /// on with.
     pub(in crate::node) fn scan_slot(
         &mut self,
         shard: Option<&Shard>,
         now_ms: u64,
-        out: &mut Outboxes,
+        outbox: &mut Outboxes,
     ) -> bool {
         let Some(scan) = self.scans.front_mut() else {
             return false;
@@ -48,27 +48,27 @@ impl Gathers {
         }
         let wanted = scan.keys_max.unwrap_or(usize::MAX);
         let (slot, keys, count) = (scan.slot, &mut scan.keys, &mut scan.count);
-        let is_counted = scan.keys_max.is_none();
-        let mut end = wanted == 0;
-        if !end {
+        let count_only = scan.keys_max.is_none();
+        let mut is_done = wanted == 0;
+        if !is_done {
             let table = shard.keyspace().db(scan.db as usize).table();
-            scan.order = table.scan(scan.order, SLOT_SCAN_KEYS, |entry| {
+            scan.cursor = table.scan(scan.cursor, SLOT_SCAN_KEYS, |entry| {
                 let key = entry.key();
                 if *count < wanted && slot_of(key) == slot && !entry.is_expired(now_ms) {
                     *count += 1;
-                    if !is_counted {
+                    if !count_only {
                         keys.push(key.to_vec());
                     }
                 }
             });
-            end = scan.order == 0 || scan.count >= wanted;
+            is_done = scan.cursor == 0 || scan.count >= wanted;
         }
-        if end && let Some(scan) = self.scans.pop_front() {
-            let answer = match scan.keys_max {
-                None => Answer::Count(scan.count),
-                Some(_) => Answer::Keys(scan.keys),
+        if is_done && let Some(scan) = self.scans.pop_front() {
+            let response = match scan.keys_max {
+                None => CoreResponse::Count(scan.count),
+                Some(_) => CoreResponse::Keys(scan.keys),
             };
-            out.answer(scan.from, scan.number, answer);
+            outbox.respond(scan.from, scan.request_id, response);
         }
         true
     }

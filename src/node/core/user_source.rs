@@ -132,14 +132,14 @@ impl UserSource {
         is_current
     }
 
-    /// Has the users of `catalog` saved, by this core if it `writes`. Holds its replies meanwhile if it `holds`.
-    pub fn save(&mut self, catalog: &Catalog, index: u64, writes: bool, holds: bool) {
+    /// Has the users of `catalog` saved, by this core if it `is_writer`. Holds its replies meanwhile if it `holds_replies`.
+    pub fn save(&mut self, catalog: &Catalog, index: u64, is_writer: bool, holds_replies: bool) {
         let Some(file) = &self.file else { return };
         let saved = SavedUsers::of(catalog, index);
-        let until_ms = clock::steady_ms() + USERS_SAVE_HOLD_MS;
+        let until_ms = clock::monotonic_ms() + USERS_SAVE_HOLD_MS;
         let until_ms = self.hold.map_or(until_ms, |(_, earlier_ms)| earlier_ms);
-        self.hold = holds.then(|| (saved.digest(), until_ms));
-        if writes && !file.has(saved.digest()) {
+        self.hold = holds_replies.then(|| (saved.digest(), until_ms));
+        if is_writer && !file.has(saved.digest()) {
             file.digest.store(0, Ordering::Release);
             self.writer.next.replace(Some(saved));
             if !self.writer.is_running.replace(true) {
@@ -152,7 +152,7 @@ impl UserSource {
     #[inline]
     pub fn holds_replies(&mut self) -> bool {
         if let (Some((digest, until_ms)), Some(file)) = (self.hold, &self.file)
-            && (file.has(digest) || clock::steady_ms() >= until_ms)
+            && (file.has(digest) || clock::monotonic_ms() >= until_ms)
         {
             self.hold = None;
         }

@@ -9,10 +9,12 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::limits::{ENTRY_BYTES_SOFT, SUBMITTED_BYTES_MAX, TURN_WRITES_MAX, WRITTEN_KEPT};
+use crate::limits::{
+    BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, SUBMITTED_BYTES_MAX,
+};
 use crate::node::order::entry::HEAD_BYTES;
 use crate::node::order::submission::Submission;
-use crate::shard::{Caller, Local};
+use crate::shard::{BatchOrigin, Caller};
 
 /// This core's writes, and the reads that travel with them.
 pub struct Writes {
@@ -20,17 +22,17 @@ pub struct Writes {
     /// Writes, and reads behind them.
     batch: Submission,
     /// Reads over several shards that stand behind no write of their connection.
-    at_once: Submission,
+    immediate: Submission,
     /// Number that the batch will bear.
     number: u64,
     /// Bytes of the last batch's writes, up to those of an entry.
     last_bytes: usize,
     /// When its first write came.
-    begun: Option<Instant>,
+    started: Option<Instant>,
     /// Bytes handed over and not answered; those of them that were delivered.
     submitted_bytes: usize,
     delivered_bytes: usize,
-    met: Met,
+    indexes: BatchIndexes,
 }
 
 impl Writes {
@@ -39,35 +41,35 @@ impl Writes {
         Writes {
             core,
             batch: Submission::default(),
-            at_once: Submission {
-                at_once: true,
+            immediate: Submission {
+                is_immediate: true,
                 ..Submission::default()
             },
             number: 1,
             last_bytes: 0,
-            begun: None,
+            started: None,
             submitted_bytes: 0,
             delivered_bytes: 0,
-            met: Met::default(),
+            indexes: BatchIndexes::default(),
         }
     }
 
     /// Whether more may be taken: what is on its way is within its bound.
     #[inline]
-    pub fn has_room(&self) -> bool {
-        self.under_way_bytes() < SUBMITTED_BYTES_MAX
+    pub fn has_capacity(&self) -> bool {
+        self.in_flight_bytes() < SUBMITTED_BYTES_MAX
     }
 
     /// Bytes taken and neither refused nor run.
     #[inline]
-    pub fn under_way_bytes(&self) -> usize {
-        self.submitted_bytes + self.batch.bytes() + self.at_once.bytes()
+    pub fn in_flight_bytes(&self) -> usize {
+        self.submitted_bytes + self.batch.bytes() + self.immediate.bytes()
     }
 
     /// Whether the batch holds as much as a turn may bring.
     #[inline]
-    pub fn is_turn_full(&self) -> bool {
-        self.batch.local.callers.len() >= TURN_WRITES_MAX
+    pub fn is_batch_full(&self) -> bool {
+        self.batch.local.callers.len() >= ITERATION_WRITES_MAX
     }
 
     /// Number that the batch will bear.
@@ -78,14 +80,14 @@ impl Writes {
 
     /// Whether the batch's replies wait for every voter.
     #[inline]
-    pub fn is_at_all(&self) -> bool {
+    pub fn requires_all_voters(&self) -> bool {
         self.batch.local.all
     }
 
     /// Says so of a batch that is empty.
-    pub fn set_at_all(&mut self, at_all: bool) {
+    pub fn set_requires_all_voters(&mut self, all_voters: bool) {
         debug_assert!(self.batch.commands.is_empty());
-        self.batch.local.all = at_all;
+        self.batch.local.all = all_voters;
     }
 
     /// Whether the batch has writes.
@@ -110,7 +112,7 @@ impl Writes {
             commands.reserve(self.last_bytes);
             // Room for the entry's head.
             commands.resize(HEAD_BYTES, 0);
-            self.begun = Some(Instant::now());
+            self.started = Some(Instant::now());
         }
         write(commands);
         self.batch.sync |= sync;
@@ -120,10 +122,15 @@ impl Writes {
     /// Adds a read that takes a position in the log's order: behind the writes of the batch, or the
     /// present one.
     #[inline]
-    pub fn push_read(&mut self, caller: Caller, behind: bool, write: impl FnOnce(&mut Vec<u8>)) {
-        let local = match behind {
+    pub fn push_read(
+        &mut self,
+        caller: Caller,
+        after_writes: bool,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let local = match after_writes {
             true => &mut self.batch.local,
-            false => &mut self.at_once.local,
+            false => &mut self.immediate.local,
         };
         write(&mut local.reads);
         local.callers.push(caller);
@@ -133,16 +140,16 @@ impl Writes {
     /// since a connection's write behind such a read is in the batch.
     #[inline]
     pub fn take(&mut self) -> [Option<Submission>; 2] {
-        let at_once = Submission {
-            at_once: true,
+        let immediate = Submission {
+            is_immediate: true,
             ..Submission::default()
         };
-        let at_once = std::mem::replace(&mut self.at_once, at_once);
+        let immediate = std::mem::replace(&mut self.immediate, immediate);
         let batch = std::mem::take(&mut self.batch);
-        [at_once, batch].map(|submission| self.sealed(submission))
+        [immediate, batch].map(|submission| self.seal(submission))
     }
 
-    fn sealed(&mut self, mut submission: Submission) -> Option<Submission> {
+    fn seal(&mut self, mut submission: Submission) -> Option<Submission> {
         if submission.local.callers.is_empty() {
             return None;
         }
@@ -156,8 +163,8 @@ impl Writes {
         submission.local.bytes = submission.bytes();
         submission.local.sync = submission.sync;
         submission.local.origin = self.core;
-        self.submitted(submission.local.bytes);
-        if !submission.at_once {
+        self.on_submitted(submission.local.bytes);
+        if !submission.is_immediate {
             submission.local.number = self.number;
             self.number += 1;
         }
@@ -165,56 +172,56 @@ impl Writes {
     }
 
     /// So many bytes are handed over.
-    pub fn submitted(&mut self, bytes: usize) {
+    pub fn on_submitted(&mut self, bytes: usize) {
         self.submitted_bytes += bytes;
     }
 
     /// When the first write of the batch came that was taken last, once.
-    pub fn take_begun(&mut self) -> Option<Instant> {
-        self.begun.take()
+    pub fn take_started(&mut self) -> Option<Instant> {
+        self.started.take()
     }
 
     /// A batch of this core was delivered, behind the entry at `index`.
-    pub fn delivered(&mut self, local: &Local, index: u64, has_writes: bool) {
+    pub fn on_delivered(&mut self, local: &BatchOrigin, index: u64, has_writes: bool) {
         self.delivered_bytes += local.bytes;
         if has_writes {
-            self.met.note(local.number, index);
+            self.indexes.record(local.number, index);
         }
     }
 
     /// All that was delivered has run.
-    pub fn ran(&mut self) {
+    pub fn on_applied(&mut self) {
         let delivered = std::mem::take(&mut self.delivered_bytes);
         self.submitted_bytes = self.submitted_bytes.saturating_sub(delivered);
     }
 
     /// So many bytes were refused.
-    pub fn refused(&mut self, bytes: usize) {
+    pub fn on_rejected(&mut self, bytes: usize) {
         self.submitted_bytes = self.submitted_bytes.saturating_sub(bytes);
     }
 
     /// A batch of this core was answered by another node, whose log had its writes at `index` or before.
-    pub fn answered_elsewhere(&mut self, local: &Local, index: u64) {
-        self.refused(local.bytes);
+    pub fn on_proxied(&mut self, local: &BatchOrigin, index: u64) {
+        self.on_rejected(local.bytes);
         if index > 0 {
-            self.met.note(local.number, index);
+            self.indexes.record(local.number, index);
         }
     }
 
     /// An index that is not below the one at which batch `number`, and every one before it, went
     /// into the log; 0 for number 0, which stands for nothing written.
     pub fn index_of(&self, number: u64) -> u64 {
-        self.met.index_of(number)
+        self.indexes.index_of(number)
     }
 }
 
 /// Where in the log the last batches of a core were met: their numbers and the index.
 #[derive(Default)]
-struct Met(VecDeque<(u64, u64)>);
+struct BatchIndexes(VecDeque<(u64, u64)>);
 
-impl Met {
-    fn note(&mut self, number: u64, index: u64) {
-        if self.0.len() == WRITTEN_KEPT {
+impl BatchIndexes {
+    fn record(&mut self, number: u64, index: u64) {
+        if self.0.len() == BATCH_INDEXES_MAX {
             self.0.pop_front();
         }
         self.0.push_back((number, index));
@@ -234,20 +241,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_a_batch_went() {
-        let mut met = Met::default();
-        assert_eq!((met.index_of(0), met.index_of(3)), (0, 0));
+    fn index_of_bounds_the_log_index_of_a_batch() {
+        let mut indexes = BatchIndexes::default();
+        assert_eq!((indexes.index_of(0), indexes.index_of(3)), (0, 0));
         for (number, index) in [(1, 10), (2, 10), (4, 15)] {
-            met.note(number, index);
+            indexes.record(number, index);
         }
         // Number 3 was refused: what came behind it holds for what came before.
         for (number, index) in [(0, 0), (1, 10), (2, 10), (3, 15), (4, 15), (5, 15)] {
-            assert_eq!(met.index_of(number), index, "{number}");
+            assert_eq!(indexes.index_of(number), index, "{number}");
         }
         for number in 5..10_000 {
-            met.note(number, 100 + number);
+            indexes.record(number, 100 + number);
         }
-        assert_eq!(met.index_of(9_999), 10_099);
-        assert!(met.index_of(1) >= 10 && met.0.len() <= WRITTEN_KEPT);
+        assert_eq!(indexes.index_of(9_999), 10_099);
+        assert!(indexes.index_of(1) >= 10 && indexes.0.len() <= BATCH_INDEXES_MAX);
     }
 }

@@ -7,14 +7,14 @@ use crossbeam::channel::unbounded;
 use crate::command::{by_name, mutation};
 use crate::config::Config;
 use crate::layout::Layout;
-use crate::limits::{CROSS_SHARD_KEY_NS, TURN_COMMANDS_NS};
+use crate::limits::{CROSS_SHARD_KEY_NS, ITERATION_BUDGET_NS};
 use crate::node::*;
 use crate::rt::Doorbell;
 use crate::rt::mesh::mesh;
 use crate::shard::{Delivery, Part, Shard};
 use crate::slot::{shard_of, slot_of};
 
-use super::engine_tests::Empty;
+use super::engine_tests::NoClients;
 
 /// The first of two cores.
 fn engine() -> Engine {
@@ -48,7 +48,7 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         replace: None,
     };
     engine
-        .out
+        .outbox
         .mail
         .to_self
         .push_back(Message::Deliver(Arc::new(delivery)));
@@ -63,22 +63,22 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
     assert_eq!(shard_of(slot_of(b"b"), 2), 0);
     let mut engine = engine();
     for id in 1..=ENTRIES {
-        let (own, mut command) = (format!("{{b}}{id}"), Vec::new());
+        let (local_key, mut command) = (format!("{{b}}{id}"), Vec::new());
         let mut arguments = [&b"x"[..]; 2 * KEYS as usize];
-        arguments[2] = own.as_bytes();
+        arguments[2] = local_key.as_bytes();
         let msetnx = by_name(b"msetnx").unwrap().id;
         mutation::write_slices(&mut command, msetnx, mutation::MANY, 0, &arguments);
         deliver(&mut engine, id, id, &command);
     }
-    let per_iteration = TURN_COMMANDS_NS / (KEYS * CROSS_SHARD_KEY_NS);
+    let per_iteration = ITERATION_BUDGET_NS / (KEYS * CROSS_SHARD_KEY_NS);
     for iteration in 1..=ENTRIES / per_iteration {
-        engine.begin_turn();
+        engine.start_iteration();
         if iteration == 3 {
             // Clients have used up the iteration.
-            engine.metrics.turn.charge(TURN_COMMANDS_NS);
+            engine.metrics.iteration.charge(ITERATION_BUDGET_NS);
         }
         engine.reserve_apply_time();
-        engine.receive(&mut Empty);
+        engine.receive(&mut NoClients);
         // An interrupted delivery ends in the next iteration.
         assert_eq!(shard(&mut engine).applied(), iteration * per_iteration - 1);
         assert!(engine.has_work());
@@ -87,37 +87,37 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
 
 #[test]
 #[should_panic(expected = "delivery 2 received after 3")]
-fn deliveries_come_in_order() {
+fn out_of_order_delivery_panics() {
     let mut engine = engine();
     deliver(&mut engine, 3, 1, &[]);
     deliver(&mut engine, 2, 2, &[]);
-    engine.receive(&mut Empty);
+    engine.receive(&mut NoClients);
 }
 
 #[test]
 #[should_panic(expected = "log index 4 delivered after 5")]
-fn a_shard_takes_no_earlier_index() {
+fn shard_panics_on_decreasing_log_index() {
     let mut engine = engine();
     for (id, index) in [(1, 5), (2, 5), (3, 4)] {
         deliver(&mut engine, id, index, &[]);
     }
-    engine.receive(&mut Empty);
+    engine.receive(&mut NoClients);
 }
 
 #[test]
 #[should_panic(expected = "log index 8 delivered after 9")]
-fn a_shard_takes_no_index_before_its_checkpoint() {
+fn shard_panics_on_index_before_its_checkpoint() {
     let mut engine = engine();
     shard(&mut engine).loaded(9);
     deliver(&mut engine, 1, 8, &[]);
-    engine.receive(&mut Empty);
+    engine.receive(&mut NoClients);
 }
 
 #[test]
 #[should_panic(expected = "applied index moves back from 9 to 8")]
-fn a_shard_loads_no_older_checkpoint() {
+fn shard_panics_on_loading_an_older_checkpoint() {
     let mut engine = engine();
     deliver(&mut engine, 1, 9, &[]);
-    engine.receive(&mut Empty);
+    engine.receive(&mut NoClients);
     shard(&mut engine).loaded(8);
 }

@@ -44,7 +44,7 @@ use crate::node::core::message::Message;
 use crate::node::core::shared::Shared;
 use crate::node::core::user_source::UserFile;
 use crate::node::raft_core::{
-    SEED, catalog_of_witness, let_go, start_raft, stop_raft, wanted_backend,
+    SEED, catalog_of_witness, release_store, start_raft, stop_raft, wanted_backend,
 };
 use crate::rt::mesh::{Mesh, mesh};
 use crate::rt::{self, CoreThread, Doorbell, Ring, Runtime};
@@ -54,7 +54,7 @@ use super::front::Front;
 use super::main_task::Core;
 
 /// Chunks of the checkpoint that wait for a shard while it is loaded.
-const CHUNKS_LOADING: usize = 16;
+const LOAD_QUEUE_CHUNKS: usize = 16;
 
 /// A running node.
 pub struct Running {
@@ -86,7 +86,7 @@ where
     let directory = config.dir().to_path_buf();
     log::directory::create(&directory)?;
     let lock = DirectoryLock::acquire(&directory)?;
-    catalog::directory::enter(&directory)?;
+    catalog::directory::check_or_init(&directory)?;
     let setup =
         |error: std::io::Error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error)));
     let doorbells = (0..layout.cores)
@@ -155,7 +155,7 @@ where
 }
 
 /// What a load hands each core, and its end.
-type Load = (
+type LoadChannels = (
     Vec<Option<Receiver<Vec<u8>>>>,
     Receiver<Result<Store, Fatal>>,
 );
@@ -166,31 +166,31 @@ fn spawn_load(
     directory: PathBuf,
     layout: Layout,
     loaded_index: Arc<OnceLock<u64>>,
-) -> Result<Load, Fatal> {
+) -> Result<LoadChannels, Fatal> {
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
     receivers.resize_with(layout.cores, || None);
     for shard in 0..layout.shards {
-        let (sender, receiver) = bounded::<Vec<u8>>(CHUNKS_LOADING);
+        let (sender, receiver) = bounded::<Vec<u8>>(LOAD_QUEUE_CHUNKS);
         senders.push(sender);
         receivers[layout.core_of(shard)] = Some(receiver);
     }
     let (done, store) = unbounded();
     let load = move || -> Result<Store, Fatal> {
         let store = Store::open(&directory)?;
-        let shown = AtomicU64::new(0);
-        let progress = |entries: u64, all: u64| {
+        let logged_tenth = AtomicU64::new(0);
+        let progress = |entries: u64, total: u64| {
             // A line for every tenth.
-            let tenth = entries * 10 / all.max(1);
-            if shown.fetch_max(tenth, Ordering::Relaxed) < tenth {
-                tracing::info!("checkpoint: {entries} of {all} keys loaded");
+            let tenth = entries * 10 / total.max(1);
+            if logged_tenth.fetch_max(tenth, Ordering::Relaxed) < tenth {
+                tracing::info!("checkpoint: {entries} of {total} keys loaded");
             }
         };
         let sink = |shard: usize| {
             let sender: Sender<Vec<u8>> = senders[shard].clone();
             move |chunk| {
-                let gone =
+                let core_exited =
                     |_| Fatal::Setup("a core exited while the checkpoint was loading".into());
-                sender.send(chunk).map_err(gone)
+                sender.send(chunk).map_err(core_exited)
             }
         };
         if let Some(meta) = store.load(layout.shards, sink, progress)? {
@@ -208,7 +208,7 @@ fn spawn_load(
 }
 
 impl Running {
-    /// Where to send [`Event::StopAsked`].
+    /// Where to send [`Event::StopRequested`].
     pub fn sender(&self) -> Sender<Event> {
         self.sender.clone()
     }
@@ -248,7 +248,7 @@ impl Running {
             let _ = thread.join();
         }
         if let Some(changes) = &self.changes {
-            changes.end();
+            changes.shutdown();
         }
         first
     }
@@ -287,7 +287,7 @@ impl CoreStart {
             .map(|shard| Shard::new(shard, self.layout.shards, SEED));
         if let (Some(shard), Some(chunks)) = (&mut shard, &self.chunks) {
             let installed = shard.install_all(chunks);
-            installed.map_err(|why| Fatal::Setup(format!("the checkpoint: {why}")))?;
+            installed.map_err(|reason| Fatal::Setup(format!("the checkpoint: {reason}")))?;
             if let Some(index) = self.loaded_index.get() {
                 shard.loaded(*index);
             }
@@ -329,7 +329,7 @@ impl CoreStart {
                 Some(ring.drive(start).await?)
             }
         };
-        let feed_writer = raft
+        let raft_parts = raft
             .as_ref()
             .map(|raft| (raft.group.clone(), raft.log.clone(), raft.cluster.clone()));
         ring.spin_before_sleep(self.config.spin());
@@ -343,12 +343,12 @@ impl CoreStart {
             stop: self.stop,
             undrained: self.undrained,
         };
-        let ran = running.run().await;
-        rt::blocking::end();
+        let result = running.run().await;
+        rt::blocking::shutdown();
         let fault = running.engine.fault();
         let fault = fault.map(|what| Fatal::Setup(what.to_string()));
         let mut stopped = Ok(());
-        if let Some((group, log, cluster)) = feed_writer {
+        if let Some((group, log, cluster)) = raft_parts {
             let stop = stop_raft(&group, &*log, cluster.as_deref());
             stopped = running.ring.drive(stop).await;
             if let Some(raft) = &running.engine.raft {
@@ -360,10 +360,10 @@ impl CoreStart {
         let ring = running.ring.clone();
         drop(running);
         if let Some(state_machine) = state_machine {
-            ring.drive(let_go(state_machine)).await;
+            ring.drive(release_store(state_machine)).await;
         }
         stopped?;
-        ran.map_err(|error| Fatal::Setup(format!("{} failed: {error}", backend.api())))?;
+        result.map_err(|error| Fatal::Setup(format!("{} failed: {error}", backend.api())))?;
         fault.map_or(Ok(()), Err)
     }
 }

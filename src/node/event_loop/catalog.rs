@@ -11,10 +11,10 @@ use crate::client::{Client, Clients};
 use crate::command::{CATALOG, mutation, users};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::order::submission::nobodys;
+use crate::node::order::submission::internal_caller;
 use crate::resp::{Error, encode_error};
 use crate::session::Role;
-use crate::shard::{Ending, WaiterId};
+use crate::shard::{UnblockReason, WaiterId};
 
 /// What is said of a wrong password.
 const WRONG_PASSWORD: Error =
@@ -23,66 +23,67 @@ const WRONG_PASSWORD: Error =
 impl Engine {
     /// Takes over what the log has made of the catalog. Once a turn.
     #[inline]
-    pub(super) fn follow_catalog(&mut self) {
+    pub(super) fn poll_catalog(&mut self) {
         if let Some(shard) = &self.shard
             && !Arc::ptr_eq(shard.catalog(), &self.catalog)
         {
             let (is_first, catalog) = (shard.id() == 0, shard.catalog().clone());
             if is_first && self.layout.dedicated {
                 let message = Message::Catalog(catalog.clone());
-                self.out.send(self.layout.raft_core, message);
+                self.outbox.send(self.layout.raft_core, message);
             }
-            self.take_catalog(catalog);
+            self.on_catalog_change(catalog);
         }
     }
 
     /// The catalog is this from now on.
     #[cold]
-    pub(super) fn take_catalog(&mut self, catalog: Arc<Catalog>) {
+    pub(super) fn on_catalog_change(&mut self, catalog: Arc<Catalog>) {
         self.config.follow(catalog.settings());
-        self.barrier.follow(&catalog);
-        self.out.pubsub.forget_scripts();
+        self.admission.on_catalog_change(&catalog);
+        self.outbox.pubsub.clear_script_cache();
         if let Some(raft) = &self.raft {
-            raft.follow_catalog(&catalog);
+            raft.on_catalog_change(&catalog);
         }
         self.catalog = catalog;
-        if self.out.partition.follow(&self.catalog) {
-            self.follow_split();
+        if self.outbox.partition.on_catalog_change(&self.catalog) {
+            self.on_slots_changed();
         }
-        self.out.pubsub.set_peers(self.has_other_nodes());
-        self.eventual.follow(&self.catalog, self.shard.as_ref());
+        self.outbox.pubsub.set_peers(self.has_other_nodes());
+        self.eventual
+            .on_catalog_change(&self.catalog, self.shard.as_ref());
         if let Some(shard) = &mut self.shard {
             shard.record_accesses();
         }
     }
 
     /// Raft core: opens the node once all that its log held has run and its settings hold.
-    pub(super) fn open_when_settled(&mut self) {
+    pub(super) fn serve_when_ready(&mut self) {
         let Some(raft) = &self.raft else { return };
         if raft.shards_recovering.get() > 0 {
             return;
         }
-        if !raft.is_settled(&self.catalog) {
-            return self.write_catalog();
+        if !raft.is_ready_to_serve(&self.catalog) {
+            return self.propose_catalog_change();
         }
         // Alone, a node knows its users by itself: every core hears of that before anybody asks. Where this core
         // has not heard of it either, the next tick looks again.
-        let is_alone = raft.is_alone();
-        self.tell_stand();
-        if is_alone && self.stand.has_peers() {
+        let is_standalone = raft.is_standalone();
+        self.broadcast_status();
+        if is_standalone && self.status.has_peers() {
             return;
         }
-        match is_alone {
+        match is_standalone {
             true => tracing::info!("ready to accept connections"),
             false => tracing::info!(
                 "accepting connections; requests wait until the cluster has a leader"
             ),
         }
-        self.open_everywhere();
+        self.start_serving();
     }
 
     /// Raft core: proposes what this node has to write into the catalog.
-    pub(super) fn write_catalog(&mut self) {
+    pub(super) fn propose_catalog_change(&mut self) {
         // A witness has its catalog for itself, and no say in that of the others.
         let raft = self.raft.as_ref().filter(|raft| !raft.group.is_witness());
         let change = raft.and_then(|raft| {
@@ -96,20 +97,21 @@ impl Engine {
             return;
         };
         let change = change.to_bytes();
-        self.writes.push(nobodys(self.core), true, |commands| {
-            mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);
-        });
+        self.writes
+            .push(internal_caller(self.core), true, |commands| {
+                mutation::write_slices(commands, CATALOG, mutation::MANY, 0, &[&change]);
+            });
     }
 
     /// Has connections follow a change of users. Once a turn.
     #[inline]
-    pub(super) fn follow_users(&mut self, clients: &mut impl Clients) {
+    pub(super) fn poll_users(&mut self, clients: &mut impl Clients) {
         let is_steady = self.are_users_known && self.user_source.is_catalog();
         if !is_steady || !Arc::ptr_eq(users(&self.catalog), &self.users) {
             self.update_users(clients);
         }
-        if !self.left.revised.is_empty() {
-            self.look_at_waits(clients);
+        if !self.deferred.changed_user_clients.is_empty() {
+            self.recheck_blocked_clients(clients);
         }
     }
 
@@ -120,30 +122,30 @@ impl Engine {
         let (applied, backlog) = shard.map_or((0, 0), |shard| (shard.applied(), shard.backlog()));
         let has_switched = source.advance(applied, backlog > 0);
         if has_switched && is_first && self.layout.dedicated {
-            self.out.send(self.layout.raft_core, Message::CaughtUp);
+            self.outbox.send(self.layout.raft_core, Message::CaughtUp);
         }
-        let is_current = source.is_catalog() && self.catalog.has_begun();
+        let is_current = source.is_catalog() && self.catalog.is_initialized();
         let are_known = is_current || source.saved().is_some();
         let newest = source.saved().unwrap_or(users(&self.catalog)).clone();
         let is_changed = are_known != self.are_users_known || !Arc::ptr_eq(&newest, &self.users);
         if let Some(shard) = shard.filter(|_| is_current && (is_changed || has_switched)) {
             // A single node replays its whole log before it serves.
-            let holds = self.startup.is_serving && self.stand.has_peers();
+            let holds = self.startup.is_serving && self.status.has_peers();
             source.save(&self.catalog, shard.catalog_index(), is_first, holds);
         }
         if is_changed {
             (self.users, self.are_users_known) = (newest, are_known);
-            self.take_users(clients);
+            self.apply_users(clients);
         }
     }
 
-    fn take_users(&mut self, clients: &mut impl Clients) {
-        clients.take_default_user(self.are_users_known.then(|| &**self.users.default_user()));
+    fn apply_users(&mut self, clients: &mut impl Clients) {
+        clients.set_default_user(self.are_users_known.then(|| &**self.users.default_user()));
         let mut changed = Vec::new();
         clients.each(&mut |view| {
             if let Some(user) = view.session.login.user() {
-                let now = self.users.get(user.name());
-                if !now.is_some_and(|now| Arc::ptr_eq(now, user)) {
+                let current = self.users.get(user.name());
+                if !current.is_some_and(|current| Arc::ptr_eq(current, user)) {
                     changed.push(view.id);
                 }
             }
@@ -152,42 +154,43 @@ impl Engine {
             let Some(client) = clients.client(id) else {
                 continue;
             };
-            match self.present_user(id, client) {
+            match self.current_user(id, client) {
                 Some(user) => {
-                    client.session.login.follow(user);
-                    self.left.revised.push(id);
+                    client.session.login.update_user(user);
+                    self.deferred.changed_user_clients.push(id);
                 }
-                None => self.put_out(id, clients),
+                None => self.disconnect(id, clients),
             }
         }
     }
 
     /// The user of a connection as it is now, unless the connection has to go.
-    fn present_user(&self, id: u64, client: &Client) -> Option<Arc<User>> {
+    fn current_user(&self, id: u64, client: &Client) -> Option<Arc<User>> {
         let before = client.session.login.user()?;
-        let now = self.users.get(before.name());
-        let now = now.filter(|now| now.made_at() == before.made_at())?;
-        if client.session.login.came_by_older_rules(now) && !now.is_open() {
+        let current = self.users.get(before.name());
+        let current = current.filter(|current| current.made_at() == before.made_at())?;
+        if client.session.login.used_stale_rules(current) && !current.is_open() {
             return None;
         }
-        let hears = client.session.role != Role::Listener || self.out.pubsub.is_permitted(id, now);
-        let stays = hears && self.out.tracking.is_permitted(id, now);
-        stays.then(|| now.clone())
+        let may_subscribe =
+            client.session.role != Role::Subscriber || self.outbox.pubsub.is_permitted(id, current);
+        let is_permitted = may_subscribe && self.outbox.tracking.is_permitted(id, current);
+        is_permitted.then(|| current.clone())
     }
 
-    fn put_out(&mut self, id: u64, clients: &mut impl Clients) {
+    fn disconnect(&mut self, id: u64, clients: &mut impl Clients) {
         clients.kill(id);
-        if let Some(wait) = clients.client(id).and_then(|one| one.blocking.leave()) {
-            self.end_wait_of(wait, Ending::Left, clients);
+        if let Some(wait) = clients.client(id).and_then(|one| one.blocking.cancel()) {
+            self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
         }
     }
 
     /// Has the shards look at the waits of connections whose users have changed. Where it is not known yet
     /// whether a command has to wait, the next turn looks again.
     #[cold]
-    fn look_at_waits(&mut self, clients: &mut impl Clients) {
-        for id in std::mem::take(&mut self.left.revised) {
-            let client = clients.client(id).filter(|one| one.blocking.is_under_way());
+    fn recheck_blocked_clients(&mut self, clients: &mut impl Clients) {
+        for id in std::mem::take(&mut self.deferred.changed_user_clients) {
+            let client = clients.client(id).filter(|one| one.blocking.is_in_flight());
             let Some(client) = client else {
                 continue;
             };
@@ -196,27 +199,31 @@ impl Engine {
                 (Some(wait), Some(user)) => {
                     let core = self.layout.core_of(wait.shard);
                     match core == self.core {
-                        true => self.revise_wait(wait.waiter, &user, clients),
-                        false => self.out.send(core, Message::Revised(wait.waiter, user)),
+                        true => self.recheck_waiter(wait.waiter, &user, clients),
+                        false => self
+                            .outbox
+                            .send(core, Message::UserChanged(wait.waiter, user)),
                     }
                 }
-                _ => self.left.revised.push(id),
+                _ => self.deferred.changed_user_clients.push(id),
             }
         }
     }
 
     /// The user of a waiter of this core's shard has changed.
-    pub(super) fn revise_wait(
+    pub(super) fn recheck_waiter(
         &mut self,
         waiter: WaiterId,
         user: &User,
         clients: &mut impl Clients,
     ) {
-        self.with_waiters(clients, |shard, link| shard.revise_wait(waiter, user, link));
+        self.with_waiters(clients, |shard, link| {
+            shard.recheck_wait_acl(waiter, user, link)
+        });
     }
 
     /// Sends the answers to wrong passwords that are due. Answers whether there were any.
-    pub(super) fn answer_guesses(&mut self, clients: &mut impl Clients) -> bool {
+    pub(super) fn reply_to_failed_auths(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         while let Some((id, seq)) = self.auth_throttle.pop_due() {
             any = true;

@@ -6,14 +6,14 @@ use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::rt::{self, Parker};
-use crate::shard::{Captured, Replaced};
+use crate::shard::{CaptureStep, ReplaceStep};
 
 /// What a shard captures in a microsecond: 64 KiB took 130 us (small values, release profile).
 const CAPTURE_BYTES_PER_US: usize = 500;
 
 impl Engine {
     /// Goes on with a checkpoint under way. Answers whether it took time.
-    pub fn capture_turn(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+    pub fn capture_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let Some(shard) = &mut self.shard else {
             return false;
         };
@@ -21,31 +21,32 @@ impl Engine {
             return false;
         }
         let slice_us = self.config.checkpoint_slice().as_micros() as usize;
-        match shard.capture_turn(slice_us * CAPTURE_BYTES_PER_US) {
-            Captured::Nothing => return false,
-            Captured::Slice => {}
-            Captured::Full(feeder, bytes) => {
+        match shard.capture_step(slice_us * CAPTURE_BYTES_PER_US) {
+            CaptureStep::Idle => return false,
+            CaptureStep::Slice => {}
+            CaptureStep::Full(sink, bytes) => {
                 // One waits for room, however many turns come before it.
-                if !self.left.awaits_room.replace(true) {
-                    let (awaited, parker) = (self.left.awaits_room.clone(), parker.clone());
+                if !self.deferred.awaits_capacity.replace(true) {
+                    let (is_waiting, parker) =
+                        (self.deferred.awaits_capacity.clone(), parker.clone());
                     rt::spawn(async move {
-                        feeder.room(bytes).await;
-                        awaited.set(false);
+                        sink.wait_for_capacity(bytes).await;
+                        is_waiting.set(false);
                         parker.notify();
                     });
                 }
                 return false;
             }
-            Captured::End(result) => {
-                self.out
+            CaptureStep::End(result) => {
+                self.outbox
                     .send(self.layout.raft_core, Message::Captured(result));
             }
         }
         // Old images may have held deliveries back.
-        let mut link = self.out.link(&mut self.metrics, clients);
+        let mut link = self.outbox.link(&mut self.metrics, clients);
         shard.run(&mut link);
-        self.forget_delivered();
-        self.follow_catalog();
+        self.release_applied();
+        self.poll_catalog();
         true
     }
 
@@ -54,50 +55,52 @@ impl Engine {
         let shard = self.shard.as_ref()?;
         shard
             .next_slice_in()
-            .filter(|_| !self.left.awaits_room.get())
+            .filter(|_| !self.deferred.awaits_capacity.get())
     }
 
     /// Goes on with a keyspace that is being replaced: one chunk a turn, so that connections and
     /// the Raft tasks of this core have theirs. Answers whether it took time.
-    pub fn replace_turn(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+    pub fn install_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let now_ms = self.leader_ms();
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_replacing()) else {
             return false;
         };
         // It comes from what other nodes have changed, and nobody has told this one.
         if let (Some(change_buffer), Some(index)) =
-            (&mut self.out.change_buffer, shard.replaced_at())
+            (&mut self.outbox.change_buffer, shard.replaced_at())
         {
-            change_buffer.lose(index);
+            change_buffer.mark_lost(index);
         }
         let skipped = shard.replaced_at().filter(|_| shard.id() == 0);
-        let mut link = self.out.link(&mut self.metrics, clients);
+        let mut link = self.outbox.link(&mut self.metrics, clients);
         // Who has read the old keys is told once the new ones are here.
-        link.out.tracking.forget_readers();
-        match shard.replace_turn(now_ms, &mut link) {
-            Replaced::Nothing => return false,
-            Replaced::Chunk => {}
-            Replaced::NotYet(supply) => {
+        link.outbox.tracking.clear_readers();
+        match shard.replace_step(now_ms, &mut link) {
+            ReplaceStep::Idle => return false,
+            ReplaceStep::Chunk => {}
+            ReplaceStep::Pending(reader) => {
                 // One waits for the next chunk, however many turns come before it.
-                if !self.left.awaits_supply.replace(true) {
-                    let (awaited, parker) = (self.left.awaits_supply.clone(), parker.clone());
+                if !self.deferred.awaits_chunk.replace(true) {
+                    let (is_waiting, parker) = (self.deferred.awaits_chunk.clone(), parker.clone());
                     let shard = shard.id();
                     rt::spawn(async move {
-                        supply.ready(shard).await;
-                        awaited.set(false);
+                        reader.ready(shard).await;
+                        is_waiting.set(false);
                         parker.notify();
                     });
                 }
                 return false;
             }
-            Replaced::End => {
-                self.out.tracking.note_replaced(&mut self.out.mail);
+            ReplaceStep::End => {
+                self.outbox
+                    .tracking
+                    .on_shard_replaced(&mut self.outbox.mail);
                 if let Some(index) = skipped {
-                    self.out.pubsub.skipped(index, &mut self.out.mail);
+                    self.outbox.pubsub.skipped(index, &mut self.outbox.mail);
                 }
-                self.forget_delivered();
+                self.release_applied();
                 // The next requests are routed by the new slots.
-                self.follow_catalog();
+                self.poll_catalog();
             }
         }
         true

@@ -27,8 +27,8 @@ pub trait Front: Clients {
     fn tick(&mut self, ring: &Ring, engine: &mut Engine);
 
     /// Accepts no more, and closes every connection whose replies are sent. Called in each turn from the
-    /// first on. As long as it `is_patient`, requests that came and were not taken are carried out before.
-    fn close(&mut self, ring: &Ring, is_patient: bool);
+    /// first on. As long as it `is_graceful`, requests that came and were not taken are carried out before.
+    fn close(&mut self, ring: &Ring, is_graceful: bool);
 
     /// Waits for nobody any more: everything closes as soon as the kernel lets go of it.
     fn abandon(&mut self);

@@ -23,7 +23,7 @@ pub struct IdleWatch {
 
 impl IdleWatch {
     #[inline]
-    pub fn note(&mut self, work: u64) {
+    pub fn record(&mut self, work: u64) {
         self.recent += work;
     }
 
@@ -51,7 +51,7 @@ mod tests {
     fn memory_is_released_once_after_a_burst() {
         let mut watch = IdleWatch::default();
         let second = |work| {
-            watch.note(work);
+            watch.record(work);
             (0..TICKS).any(|_| watch.tick())
         };
         let released = [10, 10, 1_000_000, 5000, 10, 10, 1000, 0].map(second);

@@ -10,9 +10,9 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt};
 
-use crate::checkpoint::tests::copy_at_once;
+use crate::checkpoint::tests::crash_copy;
 use crate::checkpoint::{Origin, Store};
-use crate::client::{Client, ClientView, Clients, NOBODY, Wait};
+use crate::client::{Client, ClientView, Clients, INTERNAL_CLIENT, Wait};
 use crate::command::{by_name, mutation};
 use crate::config::{Config, Name, Startup};
 use crate::error::Fatal;
@@ -49,7 +49,7 @@ struct Probe {
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
     /// Looks so far, while the node served and nothing waited.
-    looks: u64,
+    samples: u64,
     digest: Digest,
 }
 
@@ -64,7 +64,7 @@ impl Clients for Probe {
 
     fn kill(&mut self, _id: u64) {}
 
-    fn take_left(&mut self) -> Vec<Wait> {
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
         Vec::new()
     }
 
@@ -96,12 +96,12 @@ impl Front for Probe {
         let shard = engine.shard.as_ref().unwrap();
         if shard.backlog() == 0 {
             let state = &mut self.states.lock().unwrap()[self.core];
-            state.looks += 1;
+            state.samples += 1;
             state.digest = shard.keyspace().digest();
         }
     }
 
-    fn close(&mut self, _ring: &Ring, _is_patient: bool) {
+    fn close(&mut self, _ring: &Ring, _is_graceful: bool) {
         self.closed = true;
     }
 
@@ -129,14 +129,14 @@ impl Running {
         let (sender, jobs) = unbounded();
         let jobs = Arc::new(Mutex::new(jobs));
         let states = Arc::new(Mutex::new(vec![State::default(); shards]));
-        let shown = states.clone();
+        let shared_states = states.clone();
         let front = move |core| {
             Ok(Probe {
                 core,
                 open: false,
                 closed: false,
                 jobs: jobs.clone(),
-                states: shown.clone(),
+                states: shared_states.clone(),
             })
         };
         let node = start(config, Layout::new(shards, false), Vec::new(), front)?;
@@ -152,13 +152,15 @@ impl Running {
         &self,
         job: impl FnOnce(&Raft) -> LocalBoxFuture<'static, T> + Send + 'static,
     ) -> T {
-        let (sender, came) = unbounded();
+        let (sender, result) = unbounded();
         let job = move |raft: &Raft| -> LocalBoxFuture<'static, ()> {
             let work = job(raft);
             Box::pin(async move { sender.send(work.await).unwrap() })
         };
         self.jobs.send(Box::new(job)).unwrap();
-        came.recv_timeout(Duration::from_secs(30)).expect("an end")
+        result
+            .recv_timeout(Duration::from_secs(30))
+            .expect("an end")
     }
 
     /// Sets keys through the log, and waits until they are applied.
@@ -177,7 +179,7 @@ impl Running {
                 let slot = slot_of(key.as_bytes());
                 let arguments = [key.as_bytes(), value.as_bytes()];
                 mutation::write_slices(&mut submission.commands, set, slot, 0, &arguments);
-                submission.local.callers.push(nobody());
+                submission.local.callers.push(no_caller());
             }
             sequencer.submit(submission);
             raft.sequencer.parker.notify();
@@ -197,7 +199,7 @@ impl Running {
             .lock()
             .unwrap()
             .iter()
-            .map(|one| one.looks)
+            .map(|one| one.samples)
             .collect();
         for _ in 0..3000 {
             let states = self.states.lock().unwrap().clone();
@@ -205,7 +207,7 @@ impl Running {
             if states
                 .iter()
                 .zip(&first)
-                .all(|(one, first)| one.looks > first + 1)
+                .all(|(one, first)| one.samples > first + 1)
             {
                 let mut sum = Digest::default();
                 states.iter().for_each(|one| sum += one.digest);
@@ -218,14 +220,14 @@ impl Running {
 
     fn stop(self) -> Result<(), Fatal> {
         // Gone where the node has stopped by itself.
-        let _ = self.node.sender().send(Event::StopAsked);
+        let _ = self.node.sender().send(Event::StopRequested);
         self.node.wait()
     }
 }
 
-fn nobody() -> Caller {
+fn no_caller() -> Caller {
     Caller {
-        client: NOBODY,
+        client: INTERNAL_CLIENT,
         seq: 0,
         core: 0,
         read: false,
@@ -245,7 +247,7 @@ fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
         db.set_string(format!("key:{n}").as_bytes(), value.as_bytes(), n);
     }
     let writer = store
-        .begin(Origin {
+        .start(Origin {
             term: position.term,
             leader: position.leader,
             index: position.index,
@@ -253,8 +255,8 @@ fn other_state(position: Position, membership: &Bytes) -> (Vec<Bytes>, Digest) {
             seed: 3,
         })
         .unwrap();
-    keyspace.begin_capture(None, 1 << 40);
-    let feeder = writer.feeder();
+    keyspace.start_capture(None, 1 << 40);
+    let feeder = writer.sink();
     loop {
         let mut chunk = Vec::new();
         let slice = keyspace.capture_slice(64 * 1024, &mut chunk);
@@ -277,7 +279,7 @@ fn chunks(pieces: &[Bytes]) -> Chunks {
 /// Copies the node's directory as a crash would leave it.
 fn copy_now(dir: &Path, to: PathBuf) -> PathBuf {
     loop {
-        if let Some(copy) = copy_at_once(dir, &to) {
+        if let Some(copy) = crash_copy(dir, &to) {
             return copy;
         }
     }
@@ -320,21 +322,21 @@ fn run_install(shards: usize) {
     crashes.push((crash("half"), old));
     assert_eq!(running.digest(), old);
 
-    let whole = (meta.clone(), pieces.clone());
-    let (go, gone) = unbounded::<()>();
+    let complete = (meta.clone(), pieces.clone());
+    let (proceed, may_proceed) = unbounded::<()>();
     let (received, is_received) = unbounded::<()>();
     let job = move |raft: &Raft| -> LocalBoxFuture<'static, ()> {
         let state_machine = raft.state_machine.clone();
         Box::pin(async move {
             let token = state_machine
-                .receive(whole.0.clone(), chunks(&whole.1))
+                .receive(complete.0.clone(), chunks(&complete.1))
                 .await
                 .unwrap();
             received.send(()).unwrap();
-            while gone.try_recv().is_err() {
+            while may_proceed.try_recv().is_err() {
                 rt::sleep(Duration::from_millis(5)).await;
             }
-            state_machine.install(whole.0, token).await.unwrap();
+            state_machine.install(complete.0, token).await.unwrap();
             assert_eq!(
                 state_machine.checkpoint().unwrap().position.index,
                 position.index
@@ -346,7 +348,7 @@ fn run_install(shards: usize) {
     is_received.recv().unwrap();
     crashes.push((crash("received"), old));
     assert_eq!(running.digest(), old);
-    go.send(()).unwrap();
+    proceed.send(()).unwrap();
     is_received
         .recv_timeout(Duration::from_secs(30))
         .expect("installed");
@@ -371,19 +373,19 @@ fn run_install(shards: usize) {
 }
 
 #[test]
-fn one_shard_takes_over_a_checkpoint_and_starts_again_from_any_moment() {
+fn install_on_one_shard_survives_a_crash_at_each_stage() {
     run_install(1);
 }
 
 #[test]
-fn four_shards_take_over_a_checkpoint_and_start_again_from_any_moment() {
+fn install_on_four_shards_survives_a_crash_at_each_stage() {
     run_install(4);
 }
 
 /// A checkpoint of the node's own ends early when another node's comes, and its next one is of the
 /// state that came.
 #[test]
-fn a_checkpoint_of_the_nodes_own_gives_way() {
+fn incoming_checkpoint_aborts_a_local_one() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path(), 2).unwrap();
     let position = ahead_of(running.write(0..20_000, "old"));
@@ -396,12 +398,12 @@ fn a_checkpoint_of_the_nodes_own_gives_way() {
         position,
         membership,
     };
-    let (own, next) = running.on_raft(move |raft| {
+    let (local, next) = running.on_raft(move |raft| {
         let (state_machine, group) = (raft.state_machine.clone(), raft.group.clone());
         let log = raft.log.clone();
         Box::pin(async move {
             let receive = state_machine.receive(meta.clone(), chunks(&pieces));
-            let (own, token) = futures::join!(group.checkpoint(), receive);
+            let (local, token) = futures::join!(group.checkpoint(), receive);
             let token = token.unwrap();
             // Nor does one begin until the other is in place.
             let early = state_machine.build_checkpoint(position).await;
@@ -434,10 +436,10 @@ fn a_checkpoint_of_the_nodes_own_gives_way() {
                     .is_err()
             );
             state_machine.build_checkpoint(position).await.unwrap();
-            (own.map(drop).map_err(|error| error.to_string()), next)
+            (local.map(drop).map_err(|error| error.to_string()), next)
         })
     });
-    assert!(own.unwrap_err().contains("aborted"));
+    assert!(local.unwrap_err().contains("aborted"));
     assert_eq!(next.position, position);
     assert_eq!(running.digest(), digest);
     running.stop().unwrap();

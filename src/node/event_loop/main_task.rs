@@ -1,7 +1,7 @@
 //! The main task of a core: its event loop.
 //!
 //! An iteration takes the ring's completions, runs requests, messages and deliveries, submits its batch of writes, and
-//! sends one buffer of replies per connection. An idle core sleeps in the ring ([`Ring::rest`]), where completions,
+//! sends one buffer of replies per connection. An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions,
 //! timers and other cores wake it.
 
 use std::cell::RefCell;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::limits::LEAVE_MS_MAX;
+use crate::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
 use crate::rt::{self, Completion, Parker, Ring, allocator, blocking, preempt};
 
@@ -26,19 +26,19 @@ const RAFT_YIELDS_MAX: usize = 12;
 
 /// Writes of the log for which a core stands still before its turn ends, at most: while one is made,
 /// other cores may bring what the next one carries.
-const STANDS_MAX: usize = 4;
+const INLINE_SYNCS_MAX: usize = 4;
 
 /// How long a stopping core waits for replies to be read, in ms.
 const DRAIN_MS: u64 = 2000;
 
 /// For how much of that it carries out what its clients had sent, in ms.
-const PATIENT_MS: u64 = 1000;
+const GRACEFUL_MS: u64 = 1000;
 
-const _: () = assert!(PATIENT_MS < DRAIN_MS && LEAVE_MS_MAX < DRAIN_MS);
+const _: () = assert!(GRACEFUL_MS < DRAIN_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_MS);
 
 /// How long it waits for the kernel to let go of connections that it has given up, in ms: they are
 /// reset, so it takes no time.
-const LET_GO_MS: u64 = 1000;
+const SOCKET_RELEASE_MS: u64 = 1000;
 
 /// A core's main task.
 pub struct Core<F> {
@@ -59,7 +59,7 @@ impl<F: Front> Core<F> {
     pub async fn run(&mut self) -> io::Result<()> {
         let deferred = RefCell::new(Vec::new());
         if self.engine.raft.is_none() || self.engine.shard.is_none() {
-            return self.run_turns(&deferred).await;
+            return self.run_loop(&deferred).await;
         }
         let (ring, parker) = (self.ring.clone(), self.parker.clone());
         // While a long script is preempted, Raft runs. Clients' completions wait for the next turn.
@@ -68,32 +68,32 @@ impl<F: Front> Core<F> {
             blocking::allow(false);
             for _ in 0..RAFT_YIELDS_MAX {
                 // The main task meets an error of the ring again, and reports it.
-                let _ = ring.stand_still(&mut completions);
-                let rested = ring.rest(&mut completions, true, Duration::ZERO, || true);
+                let _ = ring.run_inline_writes(&mut completions);
+                let rested = ring.submit_and_wait(&mut completions, true, Duration::ZERO, || true);
                 let _ = rested.await;
             }
             deferred.replace(completions);
             // Resting has consumed the notifications that were meant for the main task.
             parker.notify();
         };
-        preempt::run(self.run_turns(&deferred), serve_raft).await?
+        preempt::run(self.run_loop(&deferred), serve_raft).await?
     }
 
     /// `deferred` gets the completions that arrive while the task is preempted.
-    async fn run_turns(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
+    async fn run_loop(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
         let mut completions: Vec<Completion> = Vec::with_capacity(1024);
         let (mut next_tick_ms, mut idle) = (0, IdleWatch::default());
         let (mut draining_until_ms, mut drained) = (None, false);
         loop {
-            self.engine.begin_turn();
-            blocking::allow(self.engine.waits_for_log_alone());
+            self.engine.start_iteration();
+            blocking::allow(self.engine.may_sync_inline());
             let now_ms = self.engine.now_ms();
             for completion in completions.drain(..) {
                 if let Completion::Received {
                     result: Ok(bytes), ..
                 } = &completion
                 {
-                    idle.note((bytes / BYTES_PER_UNIT) as u64);
+                    idle.record((bytes / BYTES_PER_UNIT) as u64);
                 }
                 self.front
                     .complete(&self.ring, completion, &mut self.engine);
@@ -101,13 +101,13 @@ impl<F: Front> Core<F> {
             self.ring.publish_buffers();
             self.engine.reserve_apply_time();
             let mut busy = self.engine.receive(&mut self.front);
-            busy |= self.engine.expire_turn();
-            busy |= self.engine.capture_turn(&mut self.front, &self.parker);
+            busy |= self.engine.expire_step();
+            busy |= self.engine.capture_step(&mut self.front, &self.parker);
             busy |= self.engine.scan_slot();
-            busy |= self.engine.drop_turn();
-            busy |= self.engine.replace_turn(&mut self.front, &self.parker);
+            busy |= self.engine.drop_unowned_step();
+            busy |= self.engine.install_step(&mut self.front, &self.parker);
             busy |= self.front.resume(&self.ring, &mut self.engine);
-            if self.engine.take_open() {
+            if self.engine.take_started_serving() {
                 self.front.open(&self.ring);
             }
             // The wall clock may be set back: then the tick is not waited for.
@@ -122,51 +122,52 @@ impl<F: Front> Core<F> {
                 }
             }
             // A proposal, or a write of the log that ended, sets the Raft tasks going.
-            let file_ended = self.ring.take_file_ended();
-            if file_ended {
-                self.engine.log_write_ended();
+            let file_op_done = self.ring.take_file_completed();
+            if file_op_done {
+                self.engine.on_log_write_done();
             }
-            if self.engine.end_turn() | file_ended {
+            if self.engine.end_iteration() | file_op_done {
                 busy |= self.let_raft_run().await;
             }
-            for _ in 0..STANDS_MAX {
+            for _ in 0..INLINE_SYNCS_MAX {
                 completions.append(&mut deferred.borrow_mut());
-                if !self.ring.stand_still(&mut completions)? {
+                if !self.ring.run_inline_writes(&mut completions)? {
                     break;
                 }
-                self.engine.log_write_ended();
+                self.engine.on_log_write_done();
                 busy |= self.let_raft_run().await;
             }
-            idle.note(busy.into());
+            idle.record(busy.into());
             let is_held = self.flush(now_ms);
             if self.stop.load(Ordering::Relaxed) || self.engine.fault().is_some() {
                 let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_MS);
-                let alone = self.engine.fault().is_some();
-                let is_patient = !alone && now_ms + DRAIN_MS - PATIENT_MS < until_ms;
-                self.front.close(&self.ring, is_patient);
+                let has_fault = self.engine.fault().is_some();
+                let is_graceful = !has_fault && now_ms + DRAIN_MS - GRACEFUL_MS < until_ms;
+                self.front.close(&self.ring, is_graceful);
                 // The others' clients are to have another leader before this one is gone.
-                let has_left = alone || self.engine.leave(&self.parker) || now_ms >= until_ms;
+                let has_left = has_fault || self.engine.leave(&self.parker) || now_ms >= until_ms;
                 if now_ms >= until_ms {
                     self.front.abandon();
                 }
                 // Until then the kernel may still send from the front's memory.
-                let is_closed = self.front.is_closed() || now_ms >= until_ms + LET_GO_MS;
+                let is_closed = self.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_MS;
                 if !drained && is_closed && has_left && !is_held {
                     drained = true;
                     self.undrained.fetch_sub(1, Ordering::SeqCst);
                 }
                 // Until then the others' clients may wait for this core's shard, or its log.
-                let all = self.undrained.load(Ordering::SeqCst) == 0;
-                if drained && (all || alone || now_ms >= until_ms) {
+                let all_drained = self.undrained.load(Ordering::SeqCst) == 0;
+                if drained && (all_drained || has_fault || now_ms >= until_ms) {
                     return Ok(());
                 }
             }
             let tick = Duration::from_millis(next_tick_ms.saturating_sub(now_ms));
-            let longest = self.engine.may_sleep(tick);
+            let sleep_max = self.engine.sleep_duration(tick);
             let (ring, engine, front) = (&self.ring, &self.engine, &self.front);
             completions.append(&mut deferred.borrow_mut());
             let has_work = || engine.has_work() || front.has_work();
-            ring.rest(&mut completions, busy, longest, has_work).await?;
+            ring.submit_and_wait(&mut completions, busy, sleep_max, has_work)
+                .await?;
         }
     }
 
@@ -175,7 +176,7 @@ impl<F: Front> Core<F> {
         let is_held = self.engine.holds_replies();
         if !is_held {
             self.front.flush(&self.ring, now_ms);
-            self.engine.flushed();
+            self.engine.on_flushed();
         }
         is_held
     }
@@ -191,7 +192,7 @@ impl<F: Front> Core<F> {
             rt::yield_now().await;
             if self.engine.receive(&mut self.front) {
                 any = true;
-                self.engine.end_turn();
+                self.engine.end_iteration();
             }
         }
         any

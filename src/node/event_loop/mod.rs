@@ -12,12 +12,12 @@ mod checkpoint;
 #[cfg(test)]
 mod engine_tests;
 mod front;
+mod group_steps;
 mod idle;
 mod inbox;
 #[cfg(test)]
 mod install_tests;
 mod main_task;
-mod partition;
 mod reclaim;
 #[cfg(feature = "sim")]
 #[doc(hidden)]

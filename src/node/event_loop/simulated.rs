@@ -25,7 +25,7 @@ use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::Shared;
 use crate::node::order::entry;
-use crate::node::raft_core::{Kept, SEED, recover_on, start_raft_on};
+use crate::node::raft_core::{PersistentState, SEED, recover_on, start_raft_on};
 use crate::raft::{ChangeError, Group, State};
 use crate::resp::parse_int;
 use crate::rt::mesh::mesh;
@@ -52,7 +52,7 @@ pub struct Disks {
 }
 
 /// The clients of one core.
-pub trait Wires: Clients {
+pub trait SimulatedFront: Clients {
     /// The node serves from now on.
     fn open(&mut self);
 
@@ -66,7 +66,7 @@ pub trait Wires: Clients {
 /// One core.
 struct SimulatedCore<W> {
     engine: Rc<RefCell<Engine>>,
-    wires: Rc<RefCell<W>>,
+    front: Rc<RefCell<W>>,
     parker: Parker,
     write_ended: Rc<Cell<bool>>,
     fault: Rc<RefCell<Option<String>>>,
@@ -83,15 +83,15 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a node on the running process; `wires` makes each core's clients.
+    /// Starts a node on the running process; `front` makes each core's clients.
     ///
     /// # Errors
     /// As the start of any node.
-    pub async fn start<W: Wires + 'static>(
+    pub async fn start<W: SimulatedFront + 'static>(
         config: Config,
         layout: Layout,
         disks: Disks,
-        wires: impl Fn(usize) -> Rc<RefCell<W>>,
+        front: impl Fn(usize) -> Rc<RefCell<W>>,
     ) -> Result<Running, Fatal> {
         let setup = |error: std::io::Error| Fatal::Setup(error.to_string());
         let store = Arc::new(Store::on(disks.checkpoint_db));
@@ -102,9 +102,9 @@ impl Running {
             .map_err(setup)?;
         let parkers: Vec<Parker> = doorbells.iter().cloned().map(Parker::new).collect();
         let write_ended = disks.write_ended;
-        let kept = kept(disks.log, disks.may_have_lost, disks.meta, store);
+        let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
         let parker = parkers[layout.raft_core].clone();
-        let raft = start_raft_on(&config, layout, kept, parker).await?;
+        let raft = start_raft_on(&config, layout, storage, parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
         let (events, listener) = unbounded();
         let fault = Rc::new(RefCell::new(None));
@@ -127,7 +127,7 @@ impl Running {
             engines.push(engine.clone());
             let simulated = SimulatedCore {
                 engine,
-                wires: wires(core),
+                front: front(core),
                 parker: parker.clone(),
                 write_ended: write_ended.clone(),
                 fault: fault.clone(),
@@ -180,11 +180,11 @@ impl Running {
         self.group.id()
     }
 
-    /// What each shard says, see [`Shard::settled_slots`].
+    /// What each shard says, see [`Shard::converged_slots`].
     pub fn settled_slots(&self) -> Vec<Option<SlotRange>> {
         let slots = |engine: &Rc<RefCell<Engine>>| {
             let engine = engine.borrow();
-            engine.shard.as_ref().map(Shard::settled_slots)
+            engine.shard.as_ref().map(Shard::converged_slots)
         };
         self.engines.iter().filter_map(slots).collect()
     }
@@ -215,7 +215,7 @@ impl Running {
     /// Leaves the lead to another voter, as a node does before it stops.
     pub async fn leave(&self) {
         let group = self.group.clone();
-        group.leave().await;
+        group.prepare_shutdown().await;
     }
 
     /// Changes the members; `change` is the words behind `RAFT`.
@@ -242,8 +242,13 @@ impl Running {
     }
 }
 
-fn kept(log: Rc<dyn Log>, may_have_lost: bool, meta: Rc<MetaDisk>, store: Arc<Store>) -> Kept {
-    Kept {
+fn persistent_state(
+    log: Rc<dyn Log>,
+    may_have_lost: bool,
+    meta: Rc<MetaDisk>,
+    store: Arc<Store>,
+) -> PersistentState {
+    PersistentState {
         log,
         may_have_lost,
         meta: Rc::new(Meta::on(meta)),
@@ -285,9 +290,9 @@ pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
 /// Why not.
 pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
     let store = Arc::new(Store::on(disks.checkpoint_db));
-    let kept = kept(disks.log, disks.may_have_lost, disks.meta, store);
+    let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
     let (version, slots) = (crate::catalog::version::NEWEST, crate::slot::SlotRange::ALL);
-    recover_on(config, kept, recovery, version, slots).await
+    recover_on(config, storage, recovery, version, slots).await
 }
 
 fn load(store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
@@ -302,14 +307,14 @@ fn load(store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
         }
     };
     let loaded = store.load(layout.shards, sink, |_, _| {})?;
-    let whole = shards.into_iter().map(|shard| {
+    let loaded_shards = shards.into_iter().map(|shard| {
         let mut shard = shard.into_inner().ok()?;
         if let Some(meta) = &loaded {
             shard.loaded(meta.origin.index);
         }
         Some(shard)
     });
-    Ok(whole.collect())
+    Ok(loaded_shards.collect())
 }
 
 fn spawn_ticks(parker: Parker) {
@@ -321,17 +326,17 @@ fn spawn_ticks(parker: Parker) {
     });
 }
 
-impl<W: Wires> SimulatedCore<W> {
+impl<W: SimulatedFront> SimulatedCore<W> {
     /// The turns of a core's main task, until its process ends or the engine has a fault.
     async fn run(self) {
         let mut next_tick_ms = 0;
         loop {
-            let (mut busy, proposed) = self.turn(&mut next_tick_ms);
+            let (mut busy, proposed) = self.run_iteration(&mut next_tick_ms);
             if proposed {
                 busy |= self.let_raft_run().await;
             }
-            self.wires.borrow_mut().flush();
-            self.engine.borrow_mut().flushed();
+            self.front.borrow_mut().flush();
+            self.engine.borrow_mut().on_flushed();
             if let Some(fault) = self.engine.borrow().fault() {
                 *self.fault.borrow_mut() = Some(fault.to_string());
                 return;
@@ -346,27 +351,27 @@ impl<W: Wires> SimulatedCore<W> {
                 rt::yield_now().await;
             } else {
                 // Ticks wake it as well.
-                let longest = self.engine.borrow().may_sleep(Duration::from_secs(1));
-                let over = std::pin::pin!(rt::sleep(longest));
-                select(std::pin::pin!(self.parker.park()), over).await;
+                let sleep_max = self.engine.borrow().sleep_duration(Duration::from_secs(1));
+                let timeout = std::pin::pin!(rt::sleep(sleep_max));
+                select(std::pin::pin!(self.parker.park()), timeout).await;
             }
         }
     }
 
-    fn turn(&self, next_tick_ms: &mut u64) -> (bool, bool) {
-        let (mut engine, mut wires) = (self.engine.borrow_mut(), self.wires.borrow_mut());
-        let (engine, wires) = (&mut *engine, &mut *wires);
-        engine.begin_turn();
+    fn run_iteration(&self, next_tick_ms: &mut u64) -> (bool, bool) {
+        let (mut engine, mut front) = (self.engine.borrow_mut(), self.front.borrow_mut());
+        let (engine, front) = (&mut *engine, &mut *front);
+        engine.start_iteration();
         let now_ms = engine.now_ms();
-        let mut busy = engine.receive(wires);
-        busy |= engine.expire_turn();
-        busy |= engine.capture_turn(wires, &self.parker);
+        let mut busy = engine.receive(front);
+        busy |= engine.expire_step();
+        busy |= engine.capture_step(front, &self.parker);
         busy |= engine.scan_slot();
-        busy |= engine.drop_turn();
-        busy |= engine.replace_turn(wires, &self.parker);
-        busy |= wires.resume(engine);
-        if engine.take_open() {
-            wires.open();
+        busy |= engine.drop_unowned_step();
+        busy |= engine.install_step(front, &self.parker);
+        busy |= front.resume(engine);
+        if engine.take_started_serving() {
+            front.open();
             busy = true;
         }
         if now_ms >= *next_tick_ms || *next_tick_ms - now_ms > TICK_MS {
@@ -375,9 +380,9 @@ impl<W: Wires> SimulatedCore<W> {
         }
         let ended = engine.raft.is_some() && self.write_ended.take();
         if ended {
-            engine.log_write_ended();
+            engine.on_log_write_done();
         }
-        (busy, engine.end_turn() | ended)
+        (busy, engine.end_iteration() | ended)
     }
 
     async fn let_raft_run(&self) -> bool {
@@ -388,9 +393,9 @@ impl<W: Wires> SimulatedCore<W> {
             }
             rt::yield_now().await;
             let mut engine = self.engine.borrow_mut();
-            if engine.receive(&mut *self.wires.borrow_mut()) {
+            if engine.receive(&mut *self.front.borrow_mut()) {
                 any = true;
-                engine.end_turn();
+                engine.end_iteration();
             }
         }
         any

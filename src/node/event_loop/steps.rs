@@ -3,75 +3,81 @@
 use std::time::Duration;
 
 use crate::clock;
-use crate::limits::STANDING_AFTER_MS;
+use crate::limits::INLINE_SYNC_COOLDOWN_MS;
 use crate::metrics::Stage;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::raft_core::Raft;
-use crate::node::raft_status::Authority;
+use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
 /// Parts of the keyspace that are looked at for holes ten times a second, whatever else happens: 1 ms.
-const COMPACTED_WHEN_IDLE: usize = 8;
+const DEFRAG_PARTS_PER_TICK: usize = 8;
 
 impl Engine {
     /// Looks at the clock. Once a turn.
-    pub fn begin_turn(&mut self) {
+    pub fn start_iteration(&mut self) {
         self.now_ms = clock::now_ms();
-        self.metrics.turn.begin();
-        self.barrier.end_pause_when_due();
+        self.metrics.iteration.reset();
+        self.admission.end_pause_when_due();
     }
 
     /// Whether the node began to serve since the last call.
-    pub fn take_open(&mut self) -> bool {
-        std::mem::take(&mut self.startup.is_news)
+    pub fn take_started_serving(&mut self) -> bool {
+        std::mem::take(&mut self.startup.needs_notify)
     }
 
     /// Whether requests are held back that a pause's end lets go.
     pub fn is_paused(&self) -> bool {
-        self.barrier.pause().is_some()
+        self.admission.pause().is_some()
     }
 
     /// The node has its state: every core may serve.
-    pub(super) fn open_everywhere(&mut self) {
-        self.startup.serve();
+    pub(super) fn start_serving(&mut self) {
+        self.startup.start_serving();
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            self.out.mail.mesh.send(core, Message::Open);
+            self.outbox.mail.mesh.send(core, Message::StartServing);
         }
     }
 
     /// About ten times a second.
     pub fn tick(&mut self) {
-        crate::rt::allocator::keep_up();
+        crate::rt::allocator::maintain();
         if let Some(raft) = &self.raft {
             self.memory.sample();
             raft.tick(self.config.checkpoint_log_bytes());
             match self.startup.is_serving {
-                true => self.write_catalog(),
-                false => self.open_when_settled(),
+                true => self.propose_catalog_change(),
+                false => self.serve_when_ready(),
             }
         }
-        let is_cut_off = !self.has_quorum();
-        self.out.tracking.look_at_leader(is_cut_off, self.now_ms);
+        let lacks_quorum = !self.has_quorum();
+        self.outbox
+            .tracking
+            .check_isolation(lacks_quorum, self.now_ms);
         // The change feed may have postponed a progress report.
-        self.forget_delivered();
-        self.tell_new_leader();
+        self.release_applied();
+        self.publish_leader_change();
         self.tick_groups();
-        self.out
+        self.outbox
             .psync
-            .tick(&self.config, self.now_ms, &mut self.out.mail);
-        self.eventual.tick(&mut self.out.mail);
-        self.left.removals.look();
+            .tick(&self.config, self.now_ms, &mut self.outbox.mail);
+        self.eventual.tick(&mut self.outbox.mail);
+        self.deferred.expiry.schedule_scan();
         self.report_reads();
-        self.fill_holes(COMPACTED_WHEN_IDLE);
+        self.defragment(DEFRAG_PARTS_PER_TICK);
         self.rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);
     }
 
     /// Raft core: publishes a change of leader, as Redis Sentinel does.
-    fn tell_new_leader(&mut self) {
-        let Some([before, now]) = self.raft.as_ref().and_then(|raft| raft.new_leader()) else {
+    fn publish_leader_change(&mut self) {
+        let Some([before, now]) = self
+            .raft
+            .as_ref()
+            .and_then(|raft| raft.take_leader_change())
+        else {
             return;
         };
         let name = crate::escape::field(self.config.sentinel_master_name());
@@ -79,14 +85,16 @@ impl Engine {
             "{name} {} {} {} {}",
             before.host, before.port, now.host, now.port
         );
-        self.out.pubsub.tell(b"+switch-master", message.as_bytes());
+        self.outbox
+            .pubsub
+            .publish_local(b"+switch-master", message.as_bytes());
     }
 
     /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether there was one.
     pub(super) fn scan_slot(&mut self) -> bool {
         let now_ms = self.leader_ms();
-        self.gathers
-            .scan_slot(self.shard.as_ref(), now_ms, &mut self.out)
+        self.scatter_gather
+            .scan_slot(self.shard.as_ref(), now_ms, &mut self.outbox)
     }
 
     /// Whether this turn's replies have to wait, because they may reveal a change of users that is not on disk yet.
@@ -96,45 +104,45 @@ impl Engine {
     }
 
     /// What was written to connections was handed to their sockets.
-    pub fn flushed(&mut self) {
-        if let Some(applied) = self.metrics.turn.take_applied() {
+    pub fn on_flushed(&mut self) {
+        if let Some(applied) = self.metrics.iteration.take_applied() {
             self.metrics.stages.record_since(Stage::Reply, applied);
         }
     }
 
     /// A write of the log has ended on this core.
-    pub fn log_write_ended(&mut self) {
+    pub fn on_log_write_done(&mut self) {
         if let Some(raft) = &self.raft {
-            raft.sequencer.write_ended();
+            raft.sequencer.on_log_write_done();
         }
     }
 
     /// Sends what the turn gathered: to other cores, and to the log. Answers whether an entry was
     /// proposed on this core.
-    pub fn end_turn(&mut self) -> bool {
+    pub fn end_iteration(&mut self) -> bool {
         self.publish_memory();
-        self.hand_over();
-        self.hand_over_forwards();
-        self.out.pubsub.send_to_peers(&mut self.out.mail);
+        self.submit_batch();
+        self.submit_forwards();
+        self.outbox.pubsub.send_to_peers(&mut self.outbox.mail);
         if let Some(shard) = &mut self.shard {
-            self.out.psync.collect(shard, &mut self.out.mail);
+            self.outbox.psync.collect(shard, &mut self.outbox.mail);
         }
-        self.look_for_room();
-        let proposed = self.raft.as_ref().is_some_and(Raft::send_on);
-        self.tell_stand();
-        if self.eventual.is_on() {
-            self.eventual.flush(&mut self.out.mail);
+        self.poll_eviction();
+        let proposed = self.raft.as_ref().is_some_and(Raft::flush_proposals);
+        self.broadcast_status();
+        if self.eventual.is_enabled() {
+            self.eventual.flush(&mut self.outbox.mail);
         }
-        self.out.flush();
-        self.fill_holes(2);
+        self.outbox.flush();
+        self.defragment(2);
         proposed
     }
 
     /// Whether all that comes to this core lately waits for the log, which is here, and no other node
     /// for this one: while the log is written it has nothing to do.
-    pub fn waits_for_log_alone(&self) -> bool {
-        let recent = self.now_ms.abs_diff(self.free_ms) < STANDING_AFTER_MS;
-        self.raft.is_some() && self.stand.standing.authority == Authority::Alone && !recent
+    pub fn may_sync_inline(&self) -> bool {
+        let recent = self.now_ms.abs_diff(self.last_unblocked_ms) < INLINE_SYNC_COOLDOWN_MS;
+        self.raft.is_some() && self.status.raft.role == RaftRole::Standalone && !recent
     }
 
     /// Whether the Raft tasks of this executor have an entry on its way.
@@ -150,35 +158,35 @@ impl Engine {
 
     /// Whether there is work that no wake would announce.
     pub fn has_work(&self) -> bool {
-        self.out.mail.mesh.has_mail()
-            || !self.out.mail.to_self.is_empty()
-            || !self.left.reads.is_empty()
-            || !self.out.partition.forwards.is_empty()
+        self.outbox.mail.mesh.has_messages()
+            || !self.outbox.mail.to_self.is_empty()
+            || !self.deferred.reads.is_empty()
+            || !self.outbox.partition.forwards.is_empty()
             || self.eventual.has_commands()
-            || self.out.mail.mesh.is_backed_up()
-            || !self.gathers.worked.is_empty()
-            || self.out.has_messages()
+            || self.outbox.mail.mesh.is_backed_up()
+            || !self.scatter_gather.task_responses.is_empty()
+            || self.outbox.has_messages()
             || self.raft.as_ref().is_some_and(Raft::has_work)
             || self.shard.as_ref().is_some_and(Shard::is_interrupted)
     }
 
-    /// How long the core may sleep, `longest` at most.
-    pub fn may_sleep(&self, longest: Duration) -> Duration {
+    /// How long the core may sleep, `limit` at most.
+    pub fn sleep_duration(&self, limit: Duration) -> Duration {
         let raft = self.raft.as_ref();
-        let gathers = raft.and_then(|raft| raft.sequencer.collects_for());
-        let pause = self.barrier.pause_ms_left().map(Duration::from_millis);
+        let commit_delay = raft.and_then(|raft| raft.sequencer.commit_delay());
+        let pause = self.admission.pause_ms_left().map(Duration::from_millis);
         // Nothing wakes the core when memory has been freed, or another core has saved the users.
-        let polls = self.barrier.oom.waited_ms == self.now_ms || self.user_source.is_holding();
+        let polls = self.admission.oom.waited_ms == self.now_ms || self.user_source.is_holding();
         let poll = polls.then_some(Duration::from_millis(1));
-        let sooner = gathers
+        let earliest = commit_delay
             .into_iter()
             .chain(pause)
             .chain(poll)
             .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
-            .chain(self.waits_for())
+            .chain(self.next_waiter_timeout())
             .chain(self.next_slice_in())
             .chain(self.shard.as_ref().and_then(Shard::next_drop_in))
             .min();
-        sooner.map_or(longest, |sooner| sooner.min(longest))
+        earliest.map_or(limit, |earliest| earliest.min(limit))
     }
 }

@@ -11,14 +11,14 @@ use bytes::{Buf, BufMut, BytesMut};
 use crate::address::NodeAddress;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Caller {
+pub(super) struct GossipCaller {
     pub group: u16,
     pub epoch: u32,
     pub claimed: Option<u16>,
     pub address: NodeAddress,
 }
 
-impl Caller {
+impl GossipCaller {
     pub fn write(&self, out: &mut BytesMut) {
         out.put_u16_le(self.group);
         out.put_u32_le(self.epoch);
@@ -27,9 +27,9 @@ impl Caller {
     }
 
     /// The caller in a whole request for reports.
-    pub fn of(request: &[u8]) -> Option<Caller> {
+    pub fn from_request(request: &[u8]) -> Option<GossipCaller> {
         let mut rest = request.strip_prefix(&[super::GROUPS])?.get(9..)?;
-        Some(Caller {
+        Some(GossipCaller {
             group: rest.try_get_u16_le().ok()?,
             epoch: rest.try_get_u32_le().ok()?,
             claimed: Some(rest.try_get_u16_le().ok()?).filter(|id| *id != u16::MAX),

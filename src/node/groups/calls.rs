@@ -8,9 +8,9 @@ use futures::future::join_all;
 
 use crate::clock;
 use crate::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
-use crate::node::cluster::acks::Awaited;
+use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::proxy::replies_in;
+use crate::node::order::proxy::decode_replies;
 use crate::raft::CallError;
 use crate::rt::{self, net};
 use crate::shard::Forward;
@@ -23,7 +23,7 @@ impl Groups {
     /// Takes commands for other groups. [`Groups::send`] sends them.
     pub fn forward(&self, commands: Vec<Forward>) {
         let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.map.borrow());
-        let now_ms = clock::steady_ms();
+        let now_ms = clock::monotonic_ms();
         for command in commands {
             forwarder.push(command, &map, now_ms);
         }
@@ -44,8 +44,8 @@ impl Groups {
     #[inline]
     pub fn send(self: &Rc<Self>) {
         self.relay_to_new_groups();
-        if self.is_upkeep_due.take() {
-            self.keep_up();
+        if self.is_maintenance_due.take() {
+            self.maintain();
         }
         if self.has_work() {
             self.send_calls();
@@ -56,7 +56,7 @@ impl Groups {
         let (calls, leaderless) = self.forwarder.borrow_mut().take_calls(
             &self.cluster.map.borrow(),
             |id| self.leader_of(id),
-            clock::steady_ms(),
+            clock::monotonic_ms(),
         );
         for call in calls {
             self.make_call(call);
@@ -68,7 +68,7 @@ impl Groups {
                 if id != groups.group().id() {
                     groups.poll(id, true).await;
                 }
-                groups.forwarder.borrow_mut().sought(id);
+                groups.forwarder.borrow_mut().on_lookup_done(id);
                 groups.rpc().sequencer.parker.notify();
             });
         }
@@ -78,7 +78,7 @@ impl Groups {
         let leader_of = |id| self.leader_of(id).map(|(leader, _)| leader);
         let map = self.cluster.map.borrow();
         let mut forwarder = self.forwarder.borrow_mut();
-        forwarder.expire(&map, leader_of, clock::steady_ms());
+        forwarder.expire(&map, leader_of, clock::monotonic_ms());
     }
 
     fn make_call(self: &Rc<Self>, call: Call) {
@@ -93,18 +93,24 @@ impl Groups {
         request.put_u16_le(group);
         request.put_u8(is_shared.into());
         request.put_slice(&commands.to_bytes());
-        let (groups, answer) = (self.clone(), self.ask(&leader.1, request));
+        let (groups, response) = (self.clone(), self.call_node(&leader.1, request));
         rt::spawn(async move {
-            let (outcome, reports, revision) = match answer.await {
-                Ok(answer) => read_answer(answer).unwrap_or((Outcome::Unknown, Bytes::new(), 0)),
-                Err(CallError::Unanswered(_)) => (Outcome::Unknown, Bytes::new(), 0),
+            let (outcome, reports, revision) = match response.await {
+                Ok(response) => {
+                    decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
+                }
+                Err(CallError::NoResponse(_)) => (Outcome::Unknown, Bytes::new(), 0),
                 Err(_) => (Outcome::Refused, Bytes::new(), 0),
             };
             if !matches!(outcome, Outcome::Done(..)) {
-                groups.cluster.map.borrow_mut().depose(group, leader.0);
+                groups
+                    .cluster
+                    .map
+                    .borrow_mut()
+                    .invalidate_leader(group, leader.0);
             }
             if !reports.is_empty() {
-                groups.hear(&reports);
+                groups.merge_reports(&reports);
             }
             // The client's next command may need the change here, as `AUTH` does.
             let has_arrived = || groups.catalog.borrow().revision() >= revision;
@@ -112,7 +118,10 @@ impl Groups {
                 groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
             }
             let map = groups.cluster.map.borrow();
-            groups.forwarder.borrow_mut().ended(id, outcome, &map);
+            groups
+                .forwarder
+                .borrow_mut()
+                .on_call_done(id, outcome, &map);
             groups.rpc().sequencer.parker.notify();
         });
     }
@@ -121,22 +130,24 @@ impl Groups {
     /// of replicas, once every group has enough or after about `timeout`.
     pub async fn acks(
         self: &Rc<Self>,
-        awaited: Awaited,
+        wait: ReplicaWait,
         written: &[(u16, u64)],
         timeout: Duration,
     ) -> usize {
-        let ask = async |(group, index): &(u16, u64)| -> Option<usize> {
+        let query = async |(group, index): &(u16, u64)| -> Option<usize> {
             let (_, leader) = self.leader_of(*group)?;
             let mut request = self.request(ACKS);
             request.put_u16_le(*group);
             request.put_u64_le(*index);
-            request.put_slice(&[awaited.replicas, awaited.on_disk.into()]);
+            request.put_slice(&[wait.replicas, wait.on_disk.into()]);
             request.put_u16_le(timeout.as_millis() as u16);
-            let late = timeout + Duration::from_millis(GOSSIP_TIMEOUT_MS);
-            let answer = net::within(late, self.ask(&leader, request)).await?.ok()?;
-            Some((*rpc::done(&answer)?.first()?).into())
+            let call_timeout = timeout + Duration::from_millis(GOSSIP_TIMEOUT_MS);
+            let response = net::with_timeout(call_timeout, self.call_node(&leader, request))
+                .await?
+                .ok()?;
+            Some((*rpc::parse_ok(&response)?.first()?).into())
         };
-        let counts = join_all(written.iter().map(ask)).await;
+        let counts = join_all(written.iter().map(query)).await;
         if counts.contains(&None) {
             // The caller asks again at once.
             rt::sleep(timeout).await;
@@ -150,16 +161,16 @@ impl Groups {
 }
 
 /// The outcome in an answer, the reports that came with it, and the revision of the shared catalog.
-fn read_answer(mut answer: Bytes) -> Option<(Outcome, Bytes, u64)> {
-    if rpc::text_of(&answer).is_some() {
+fn decode_response(mut response: Bytes) -> Option<(Outcome, Bytes, u64)> {
+    if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));
     }
-    let kind = answer.try_get_u8().ok()?;
-    let revision = answer.try_get_u64_le().ok()?;
-    let length = answer.try_get_u32_le().ok()? as usize;
-    let reports = (length <= answer.len()).then(|| answer.split_to(length))?;
+    let kind = response.try_get_u8().ok()?;
+    let revision = response.try_get_u64_le().ok()?;
+    let length = response.try_get_u32_le().ok()? as usize;
+    let reports = (length <= response.len()).then(|| response.split_to(length))?;
     let outcome = match kind {
-        RAN => replies_in(answer).map(|(index, replies)| Outcome::Done(index, replies))?,
+        RAN => decode_replies(response).map(|(index, replies)| Outcome::Done(index, replies))?,
         REFUSED => Outcome::Refused,
         _ => Outcome::Unknown,
     };

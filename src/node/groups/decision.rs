@@ -20,13 +20,13 @@ use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
 use super::fence::START_EMPTY;
-use super::split::{invalid, late};
-use super::{DECIDE, Groups, done};
+use super::split::{invalid, try_again};
+use super::{DECIDE, Groups, ok_response};
 
 const GIVEN: u8 = 1;
 const ABORTED: u8 = 2;
 /// Not given in the old group's log, which has been recovered or restored since and may have lost the decision.
-const FORGOTTEN: u8 = 3;
+const MAYBE_LOST: u8 = 3;
 
 impl Groups {
     /// Runs a step of a split in this group's log. Returns whether the slots are given.
@@ -43,12 +43,12 @@ impl Groups {
         let arguments: Vec<&[u8]> = numbers.iter().chain(more).map(String::as_bytes).collect();
         match self.run(id, &arguments).await? {
             Reply::Int(is_given) => Ok(is_given == 1),
-            _ => late("unexpected reply"),
+            _ => try_again("unexpected reply"),
         }
     }
 
     /// The split that this node's new group waits for, and the group that decides it.
-    pub(super) fn awaited(&self) -> Option<(Handover, u16)> {
+    pub(super) fn awaited_split(&self) -> Option<(Handover, u16)> {
         let catalog = self.catalog.borrow();
         // Without a quorum the fork entry is not applied.
         let forked = catalog.undecided().map(|one| (one, catalog.slots().start));
@@ -58,30 +58,30 @@ impl Groups {
     }
 
     /// In the new group: asks the old one, and acts on its answer. A node without a leader only finds out about an abort.
-    pub(super) async fn ask_for_slots(
+    pub(super) async fn request_slots(
         self: &Rc<Self>,
         handover: Handover,
         parent: u16,
     ) -> Result<(), ChangeError> {
-        let term = self.group().standing().term;
+        let term = self.group().status().term;
         let is_ready = self.leads() && self.catalog().awaited().is_some();
         if !is_ready {
             rt::sleep(Duration::from_millis(GOSSIP_MS)).await;
         }
-        let decision = self.ask_parent(handover, parent, is_ready).await;
+        let decision = self.query_parent(handover, parent, is_ready).await;
         #[cfg(feature = "sim")]
-        let decision = match rt::sim::has(rt::sim::Bug::OwnWithoutDecision) {
+        let decision = match rt::sim::has_bug(rt::sim::Bug::OwnWithoutDecision) {
             true => Some(Decision::Given),
             false => decision,
         };
         match decision {
             Some(Decision::Given) if is_ready => {
                 rt::failpoint("slots-given");
-                let (mut own, group) = (Vec::new(), handover.group.to_string());
-                mutation::write_slices(&mut own, OWN, mutation::MANY, 0, &[group.as_bytes()]);
-                let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(own, term)).await;
+                let (mut command, group) = (Vec::new(), handover.group.to_string());
+                mutation::write_slices(&mut command, OWN, mutation::MANY, 0, &[group.as_bytes()]);
+                let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(command, term)).await;
                 logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
-                self.wait_until(SPLIT_WAIT_MS, || self.awaited().is_none()).await;
+                self.wait_until(SPLIT_WAIT_MS, || self.awaited_split().is_none()).await;
             }
             Some(Decision::Aborted) => self.fence(format!(
                 "the split that named this node for group {} was aborted, and group {parent} has kept the slots. \
@@ -93,30 +93,32 @@ impl Groups {
         Ok(())
     }
 
-    async fn ask_parent(
+    async fn query_parent(
         self: &Rc<Self>,
         handover: Handover,
         parent: u16,
         is_ready: bool,
     ) -> Option<Decision> {
-        let ask = async |to| {
+        let query = async |to| {
             let mut request = self.request(DECIDE);
             request.put_u16_le(parent);
             request.put_u16_le(handover.group);
             request.put_u32_le(handover.epoch);
             request.put_u8(is_ready.into());
             let timeout = Duration::from_millis(GOSSIP_MS);
-            net::within(timeout, self.ask(&to, request)).await?.ok()
+            net::with_timeout(timeout, self.call_node(&to, request))
+                .await?
+                .ok()
         };
         let leader = self.leader_of(parent).map(|(_, address)| address);
-        let mut answer = ask(leader.or_else(|| self.next_member(parent))?).await?;
-        if let Some(leader) = rpc::leader_named(&answer) {
-            answer = ask(leader).await?;
+        let mut response = query(leader.or_else(|| self.next_member(parent))?).await?;
+        if let Some(leader) = rpc::redirect_target(&response) {
+            response = query(leader).await?;
         }
-        match rpc::done(&answer)? {
+        match rpc::parse_ok(&response)? {
             [GIVEN] => Some(Decision::Given),
             [ABORTED] => Some(Decision::Aborted),
-            [FORGOTTEN] if self.has_never_owned().await => Some(Decision::Aborted),
+            [MAYBE_LOST] if self.has_never_owned().await => Some(Decision::Aborted),
             _ => None,
         }
     }
@@ -125,7 +127,7 @@ impl Groups {
     /// for long looks as if it waited for them.
     async fn has_never_owned(&self) -> bool {
         // The entry that takes them follows the fork entry closely, and the shards have applied that.
-        let owns = || self.awaited().is_none();
+        let owns = || self.awaited_split().is_none();
         self.leads()
             && self.group().apply_committed().await.is_ok()
             && !self.wait_until(SPLIT_WAIT_MS, owns).await
@@ -143,7 +145,7 @@ impl Groups {
             ))
         };
         let Some((parent, handover, is_ready)) = read() else {
-            return rpc::text("truncated request");
+            return rpc::error("truncated request");
         };
         if !self.leads() || self.group().id() != parent {
             let leader = self
@@ -155,11 +157,11 @@ impl Groups {
         // A split's epoch is above the old group's, until a forced recovery raises that.
         let refusal = match handover.epoch > self.group().epoch() {
             true => ABORTED,
-            false => FORGOTTEN,
+            false => MAYBE_LOST,
         };
         if !is_ready {
             let is_aborted = self.catalog().decision(handover) == Some(Decision::Aborted);
-            return done(is_aborted.then_some(refusal).as_slice());
+            return ok_response(is_aborted.then_some(refusal).as_slice());
         }
         let members = self.group().state().members.into_iter();
         let leaves = |one: &MemberState| one.leaves_for == Some(handover.group);
@@ -168,14 +170,17 @@ impl Groups {
             .map(|one| one.member.address)
             .collect();
         match self.step(GIVE, handover, &addresses).await {
-            Ok(is_given) => done(&[if is_given { GIVEN } else { refusal }]),
-            Err(why) => rpc::text(&why.to_string()),
+            Ok(is_given) => ok_response(&[if is_given { GIVEN } else { refusal }]),
+            Err(reason) => rpc::error(&reason.to_string()),
         }
     }
 
     /// On the old group's leader: whether it has waited too long for the new group. About ten times a second.
     pub(super) fn is_overdue(&self, handover: Handover) -> bool {
-        let (now_ms, waiting) = (clock::steady_ms(), (handover, self.group().standing().term));
+        let (now_ms, waiting) = (
+            clock::monotonic_ms(),
+            (handover, self.group().status().term),
+        );
         let since = self
             .undecided_since
             .get()
@@ -186,14 +191,14 @@ impl Groups {
     }
 
     /// Aborts a split, unless its slots are given.
-    pub(super) async fn abort(&self, handover: Handover, why: &str) -> Result<(), ChangeError> {
+    pub(super) async fn abort(&self, handover: Handover, reason: &str) -> Result<(), ChangeError> {
         let group = handover.group;
         if self.step(ABORT, handover, &[]).await? {
             return invalid(format!(
                 "the split cannot be aborted: group {group} has its slots"
             ));
         }
-        tracing::warn!("split aborted {why}: this group serves the slots from {group} on again");
+        tracing::warn!("split aborted {reason}: this group serves the slots from {group} on again");
         Ok(())
     }
 
@@ -207,7 +212,8 @@ impl Groups {
                 group,
                 epoch: Some(epoch),
             });
-        let Some(Destination { group, epoch }) = self.group().split_under_way().or(unmarked) else {
+        let Some(Destination { group, epoch }) = self.group().split_in_progress().or(unmarked)
+        else {
             return invalid("no split is waiting for its new group");
         };
         let Some(epoch) = epoch else {
@@ -217,7 +223,7 @@ impl Groups {
         };
         self.abort(Handover { group, epoch }, "on request").await?;
         // The learners can join again once they are removed.
-        self.wait_until(SPLIT_WAIT_MS, || self.group().split_under_way().is_none())
+        self.wait_until(SPLIT_WAIT_MS, || self.group().split_in_progress().is_none())
             .await;
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::raft::{epoch_of, group_of};
 use crate::rt;
 
 use super::Groups;
-use super::caller::Caller;
+use super::caller::GossipCaller;
 
 /// Key of the reason in the meta store. Empty or absent on any other node.
 const FENCED: &str = "fenced";
@@ -23,8 +23,8 @@ pub(super) const START_EMPTY: &str =
 /// # Errors
 /// The reason, if the node has been fenced.
 pub fn check(meta: &Meta) -> Result<(), Fatal> {
-    match meta.get(FENCED).filter(|why| !why.is_empty()) {
-        Some(why) => Err(Fatal::Setup(String::from_utf8_lossy(&why).into())),
+    match meta.get(FENCED).filter(|reason| !reason.is_empty()) {
+        Some(reason) => Err(Fatal::Setup(String::from_utf8_lossy(&reason).into())),
         None => Ok(()),
     }
 }
@@ -47,18 +47,18 @@ impl Groups {
         self.fenced.get().map(String::as_str)
     }
 
-    pub(super) fn fence(self: &Rc<Self>, why: String) {
+    pub(super) fn fence(self: &Rc<Self>, reason: String) {
         if self.is_fencing.replace(true) {
             return;
         }
         self.update_gate();
         let groups = self.clone();
         rt::spawn(async move {
-            let stored = groups.cluster.meta.put(FENCED, why.clone().into());
+            let stored = groups.cluster.meta.put(FENCED, reason.clone().into());
             if let Some(Err(error)) = groups.unless_stopped(stored).await {
                 tracing::warn!("cannot persist that this node is fenced: {error}");
             }
-            groups.fenced.get_or_init(|| why);
+            groups.fenced.get_or_init(|| reason);
             groups.rpc().sequencer.parker.notify();
         });
     }
@@ -66,45 +66,55 @@ impl Groups {
     /// Fences this node if the map has its group in a later epoch. The term tells its own: while it catches up, its log
     /// may still end in an earlier one.
     pub(super) fn fence_if_superseded(self: &Rc<Self>) {
-        let (term, map) = (self.group().standing().term, self.cluster.map.borrow());
-        let (id, own) = (group_of(term), epoch_of(term));
-        let Some(later) = map.epoch(id).filter(|epoch| *epoch > own && term > 0) else {
+        let (term, map) = (self.group().status().term, self.cluster.map.borrow());
+        let (id, local_epoch) = (group_of(term), epoch_of(term));
+        let Some(later) = map
+            .epoch(id)
+            .filter(|epoch| *epoch > local_epoch && term > 0)
+        else {
             return;
         };
         // A learner that has yet to meet the split which names it belongs to another group.
-        if map.members().any(|(_, one)| one.id == self.cluster.own.id) {
+        if map
+            .members()
+            .any(|(_, one)| one.id == self.cluster.local.id)
+        {
             return;
         }
         drop(map);
         self.fence(format!(
-            "group {id} goes on in epoch {later} without this node, which has the data of epoch {own}. {START_EMPTY}"
+            "group {id} goes on in epoch {later} without this node, which has the data of epoch {local_epoch}. {START_EMPTY}"
         ));
     }
 
     /// A group of another cluster takes this node's address for that of a member of its group `claimed`.
-    pub(super) fn heed_claim(self: &Rc<Self>, caller: &Caller, claimed: u16) {
-        let (cluster, by) = (&self.cluster, caller.address.client());
-        let what = format!(
-            "this node's address belongs to group {claimed} of the partitioned cluster of {by}"
+    pub(super) fn handle_claim(self: &Rc<Self>, caller: &GossipCaller, claimed: u16) {
+        let (cluster, claimant) = (&self.cluster, caller.address.client());
+        let conflict = format!(
+            "this node's address belongs to group {claimed} of the partitioned cluster of {claimant}"
         );
         let advice = format!(
             "If all nodes of that group have lost their data, restore it from a backup: see --cluster-recover \
              --as-group {claimed}. For a new cluster, stop the old one first"
         );
-        let is_news = cluster.founding.note_claim();
+        let is_new_claim = cluster.bootstrap_guard.record_claim();
         if self.group().state().members.is_empty() {
-            if is_news {
-                tracing::warn!("{what}, so it does not bootstrap another. {advice}");
+            if is_new_claim {
+                tracing::warn!("{conflict}, so it does not bootstrap another. {advice}");
             }
         } else if cluster.cluster_id.known() == 0 {
             // It has yet to learn its cluster's id, which may be the caller's.
-        } else if cluster.is_new && cluster.founding.is_recent() && self.group().has_first_members()
+        } else if cluster.is_new
+            && cluster.bootstrap_guard.is_recent()
+            && self.group().has_initial_members()
         {
             self.fence(format!(
-                "{what}, but it has bootstrapped another. {advice}, and empty this directory"
+                "{conflict}, but it has bootstrapped another. {advice}, and empty this directory"
             ));
-        } else if is_news {
-            tracing::error!("{what}, but it is in another cluster: both may serve the same keys");
+        } else if is_new_claim {
+            tracing::error!(
+                "{conflict}, but it is in another cluster: both may serve the same keys"
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::address::NodeAddress;
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::limits::{
-    BATCH_PATIENCE_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
+    BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
     FORWARD_BYTES_PER_MS, FORWARD_CALLS_MAX, FORWARD_DEPOSED_MS, FORWARD_TIMEOUT_MS,
 };
 use crate::node::cluster::group_map::GroupMap;
@@ -54,44 +54,44 @@ pub struct Forwarder {
     queues: BTreeMap<u16, Queue>,
     /// [`GroupMap::changes`] when the commands were last assigned to queues.
     map_changes: u64,
-    flights: Vec<Flight>,
+    in_flight: Vec<InFlightCall>,
     next_number: u64,
     /// A call may have become possible.
-    is_fresh: bool,
+    needs_poll: bool,
     replies: Vec<Forwarded>,
 }
 
 #[derive(Default)]
 struct Queue {
-    items: VecDeque<Item>,
+    items: VecDeque<QueuedCommand>,
     /// The pause before the next attempt; 0 while the group answers.
     backoff_ms: u64,
     /// A task is looking for its leader, and nothing is sent meanwhile.
-    is_seeking: bool,
+    is_finding_leader: bool,
     /// The last call has failed.
-    must_seek: bool,
+    must_find_leader: bool,
 }
 
-struct Item {
+struct QueuedCommand {
     number: u64,
     since_ms: u64,
     forward: Forward,
 }
 
-struct Flight {
+struct InFlightCall {
     id: u64,
     slots: SlotRange,
     leader: u64,
-    items: Vec<Item>,
+    items: Vec<QueuedCommand>,
     connections: HashSet<Connection>,
-    timeout_ms: u64,
+    deadline_ms: u64,
     deposed_ms: Option<u64>,
 }
 
 /// A client: its core, and its id there.
 type Connection = (usize, u64);
 
-impl Item {
+impl QueuedCommand {
     fn slot(&self) -> u16 {
         self.forward.placement.slot().unwrap_or(0)
     }
@@ -118,13 +118,13 @@ impl Item {
 impl Queue {
     /// Refuses the commands that have timed out, if the group of `slots` is down.
     fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<Forwarded>) {
-        let is_down = self.backoff_ms > 0 && (self.is_seeking || self.must_seek);
-        let is_due = |item: &Item| is_down && now_ms > item.since_ms + BATCH_PATIENCE_MS;
+        let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
+        let is_due = |item: &QueuedCommand| is_down && now_ms > item.since_ms + BATCH_TIMEOUT_MS;
         while self.items.front().is_some_and(is_due)
             && let Some(item) = self.items.pop_front()
         {
-            let why = format!("CLUSTERDOWN no leader is known for slots {slots}");
-            replies.push(item.error(&why));
+            let message = format!("CLUSTERDOWN no leader is known for slots {slots}");
+            replies.push(item.error(&message));
         }
     }
 }
@@ -133,30 +133,30 @@ impl Forwarder {
     pub fn push(&mut self, forward: Forward, map: &GroupMap, now_ms: u64) {
         self.regroup(map);
         self.next_number += 1;
-        let item = Item {
+        let item = QueuedCommand {
             number: self.next_number,
             since_ms: now_ms,
             forward,
         };
         let queue = self.queues.entry(map.route(item.slot()).start).or_default();
         queue.items.push_back(item);
-        self.is_fresh = true;
+        self.needs_poll = true;
     }
 
     /// The map may have changed.
     pub fn wake(&mut self) {
-        self.is_fresh |= self.queues.values().any(|queue| !queue.items.is_empty());
+        self.needs_poll |= self.queues.values().any(|queue| !queue.items.is_empty());
     }
 
     pub fn has_work(&self) -> bool {
-        self.is_fresh || !self.replies.is_empty()
+        self.needs_poll || !self.replies.is_empty()
     }
 
     pub fn take_replies(&mut self) -> Vec<Forwarded> {
         std::mem::take(&mut self.replies)
     }
 
-    /// The calls that can be made now, and the groups whose leaders are to be sought first: see [`Forwarder::sought`].
+    /// The calls that can be made now, and the groups whose leaders are to be sought first: see [`Forwarder::on_lookup_done`].
     pub fn take_calls(
         &mut self,
         map: &GroupMap,
@@ -164,17 +164,17 @@ impl Forwarder {
         now_ms: u64,
     ) -> (Vec<Call>, Vec<(u16, u64)>) {
         let (mut calls, mut leaderless) = (Vec::new(), Vec::new());
-        if !std::mem::take(&mut self.is_fresh) {
+        if !std::mem::take(&mut self.needs_poll) {
             return (calls, leaderless);
         }
         self.regroup(map);
         let mut queues = std::mem::take(&mut self.queues);
         for (id, queue) in &mut queues {
-            if queue.items.is_empty() || queue.is_seeking {
+            if queue.items.is_empty() || queue.is_finding_leader {
                 continue;
             }
-            let Some(leader) = leader_of(*id).filter(|_| !queue.must_seek) else {
-                (queue.is_seeking, queue.must_seek) = (true, false);
+            let Some(leader) = leader_of(*id).filter(|_| !queue.must_find_leader) else {
+                (queue.is_finding_leader, queue.must_find_leader) = (true, false);
                 // Not only on ticks: each of them may fall between two attempts.
                 queue.expire(map.route(*id), now_ms, &mut self.replies);
                 let longer_ms = queue.backoff_ms * 3 / 2;
@@ -191,9 +191,9 @@ impl Forwarder {
     }
 
     /// An attempt to find the leader of a group has ended.
-    pub fn sought(&mut self, group: u16) {
-        self.queues.entry(group).or_default().is_seeking = false;
-        self.is_fresh = true;
+    pub fn on_lookup_done(&mut self, group: u16) {
+        self.queues.entry(group).or_default().is_finding_leader = false;
+        self.needs_poll = true;
     }
 
     fn take_call(
@@ -203,15 +203,15 @@ impl Forwarder {
         leader: &(u64, NodeAddress),
         now_ms: u64,
     ) -> Option<Call> {
-        let busy: Vec<&Flight> = self
-            .flights
+        let busy: Vec<&InFlightCall> = self
+            .in_flight
             .iter()
             .filter(|one| one.slots.overlaps(slots))
             .collect();
         if busy.len() >= FORWARD_CALLS_MAX {
             return None;
         }
-        let (mut items, mut held) = (Vec::<Item>::new(), Vec::new());
+        let (mut items, mut held) = (Vec::<QueuedCommand>::new(), Vec::new());
         let (mut request, mut connections) = (Request::default(), HashSet::new());
         while let Some(item) = queue.items.pop_front() {
             let connection = item.connection();
@@ -255,13 +255,15 @@ impl Forwarder {
             .for_each(|item| queue.items.push_front(item));
         let (is_shared, _) = items.first()?.kind();
         self.next_number += 1;
-        self.flights.push(Flight {
+        self.in_flight.push(InFlightCall {
             id: self.next_number,
             slots,
             leader: leader.0,
             items,
             connections,
-            timeout_ms: now_ms + FORWARD_TIMEOUT_MS + request.bytes() as u64 / FORWARD_BYTES_PER_MS,
+            deadline_ms: now_ms
+                + FORWARD_TIMEOUT_MS
+                + request.bytes() as u64 / FORWARD_BYTES_PER_MS,
             deposed_ms: None,
         });
         Some(Call {
@@ -274,19 +276,19 @@ impl Forwarder {
     }
 
     /// A call has ended. One that was given up is ignored.
-    pub fn ended(&mut self, id: u64, outcome: Outcome, map: &GroupMap) {
-        let Some(at) = self.flights.iter().position(|one| one.id == id) else {
+    pub fn on_call_done(&mut self, id: u64, outcome: Outcome, map: &GroupMap) {
+        let Some(at) = self.in_flight.iter().position(|one| one.id == id) else {
             return;
         };
-        let Flight { slots, items, .. } = self.flights.swap_remove(at);
-        let mut again = Vec::new();
+        let InFlightCall { slots, items, .. } = self.in_flight.swap_remove(at);
+        let mut retries = Vec::new();
         let has_failed = match outcome {
             Outcome::Done(index, replies) if replies.len() == items.len() => {
                 for (item, reply) in items.into_iter().zip(replies) {
                     let caller = item.forward.caller;
                     let written = (!caller.read).then_some((slots.start, index));
                     match reply.is_empty() {
-                        true => again.push(item),
+                        true => retries.push(item),
                         false => self.replies.push(Forwarded {
                             caller,
                             reply,
@@ -294,22 +296,22 @@ impl Forwarder {
                         }),
                     }
                 }
-                again
+                retries
                     .iter()
                     .any(|item| map.route(item.slot()).start == slots.start)
             }
             Outcome::Refused => {
-                again = items;
+                retries = items;
                 true
             }
             Outcome::Done(..) | Outcome::Unknown => {
                 // A read that ran again might see a later write of its own connection.
                 let writes = items.iter().filter(|item| !item.forward.caller.read);
-                let writers: HashSet<Connection> = writes.map(Item::connection).collect();
+                let writers: HashSet<Connection> = writes.map(QueuedCommand::connection).collect();
                 for item in items {
                     match writers.contains(&item.connection()) {
                         true => self.replies.push(item.error(&Unavailable::Uncertain)),
-                        false => again.push(item),
+                        false => retries.push(item),
                     }
                 }
                 true
@@ -317,11 +319,11 @@ impl Forwarder {
         };
         let queue = self.queues.entry(slots.start).or_default();
         match has_failed {
-            true => queue.must_seek = true,
+            true => queue.must_find_leader = true,
             false => queue.backoff_ms = 0,
         }
-        if !again.is_empty() {
-            self.requeue(again, map);
+        if !retries.is_empty() {
+            self.requeue(retries, map);
         }
         self.wake();
     }
@@ -329,18 +331,18 @@ impl Forwarder {
     /// Gives up the calls and commands that have waited too long. About ten times a second.
     pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
         let mut lost = Vec::new();
-        for flight in &mut self.flights {
-            let is_deposed = leader_of(flight.slots.start) != Some(flight.leader);
-            flight.deposed_ms = is_deposed.then(|| flight.deposed_ms.unwrap_or(now_ms));
-            let deposed_ms = flight
+        for call in &mut self.in_flight {
+            let is_deposed = leader_of(call.slots.start) != Some(call.leader);
+            call.deposed_ms = is_deposed.then(|| call.deposed_ms.unwrap_or(now_ms));
+            let deposed_ms = call
                 .deposed_ms
                 .map(|since_ms| since_ms + FORWARD_DEPOSED_MS);
-            if now_ms > flight.timeout_ms.min(deposed_ms.unwrap_or(u64::MAX)) {
-                lost.push(flight.id);
+            if now_ms > call.deadline_ms.min(deposed_ms.unwrap_or(u64::MAX)) {
+                lost.push(call.id);
             }
         }
         lost.into_iter()
-            .for_each(|id| self.ended(id, Outcome::Unknown, map));
+            .for_each(|id| self.on_call_done(id, Outcome::Unknown, map));
         for (id, queue) in &mut self.queues {
             queue.expire(map.route(*id), now_ms, &mut self.replies);
         }
@@ -355,7 +357,7 @@ impl Forwarder {
     }
 
     /// Puts `items` among those that wait, each in its group's queue and in the order of arrival.
-    fn requeue(&mut self, mut items: Vec<Item>, map: &GroupMap) {
+    fn requeue(&mut self, mut items: Vec<QueuedCommand>, map: &GroupMap) {
         let is_regrouped = std::mem::replace(&mut self.map_changes, map.changes()) != map.changes();
         let touched: HashSet<u16> = items
             .iter()

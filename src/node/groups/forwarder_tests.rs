@@ -3,29 +3,29 @@
 use bytes::Bytes;
 
 use crate::config::Durability;
-use crate::limits::{BATCH_PATIENCE_MS, FORWARD_DEPOSED_MS};
+use crate::limits::{BATCH_TIMEOUT_MS, FORWARD_DEPOSED_MS};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::cluster::group_map::tests::led;
+use crate::node::cluster::group_map::tests::group_led_by;
 use crate::resp::Protocol;
 use crate::shard::{Caller, Forward};
 use crate::slot::Placement;
 
 use super::forwarder::{Forwarder, Outcome};
 
-struct Bench {
+struct Harness {
     forwarder: Forwarder,
     map: GroupMap,
     now_ms: u64,
 }
 
-impl Bench {
+impl Harness {
     /// Two groups, led by nodes 1 and 2.
-    fn new() -> Bench {
+    fn new() -> Harness {
         let mut map = GroupMap::default();
-        map.merge(led(0..100, 1, 0));
-        map.merge(led(100..16384, 2, 0));
+        map.merge(group_led_by(0..100, 1, 0));
+        map.merge(group_led_by(100..16384, 2, 0));
         let forwarder = Forwarder::default();
-        Bench {
+        Harness {
             forwarder,
             map,
             now_ms: 0,
@@ -54,14 +54,16 @@ impl Bench {
     /// The ids of the next calls, and each as its group and the letters of its commands. A search for a leader ends at once.
     fn calls(&mut self) -> (Vec<u64>, Vec<String>) {
         let leader_of = |id| self.map.leader(id).map(|one| (one.id, one.address.clone()));
-        let (mut calls, sought) = self.forwarder.take_calls(&self.map, leader_of, self.now_ms);
-        sought.iter().for_each(|(id, _)| self.forwarder.sought(*id));
+        let (mut calls, leaderless) = self.forwarder.take_calls(&self.map, leader_of, self.now_ms);
+        leaderless
+            .iter()
+            .for_each(|(id, _)| self.forwarder.on_lookup_done(*id));
         calls.extend(
             self.forwarder
                 .take_calls(&self.map, leader_of, self.now_ms)
                 .0,
         );
-        let shown = calls.iter().map(|call| {
+        let rendered = calls.iter().map(|call| {
             let letters = call
                 .request
                 .to_bytes()
@@ -76,13 +78,13 @@ impl Bench {
                 ),
             )
         });
-        shown.unzip()
+        rendered.unzip()
     }
 
     fn done(&mut self, id: u64, replies: &[&'static str]) {
         let replies = replies.iter().map(|reply| Bytes::from(*reply)).collect();
         self.forwarder
-            .ended(id, Outcome::Done(7, replies), &self.map);
+            .on_call_done(id, Outcome::Done(7, replies), &self.map);
     }
 
     fn expire(&mut self, after_ms: u64) {
@@ -101,94 +103,96 @@ impl Bench {
 
 #[test]
 fn a_call_in_flight_holds_up_only_its_own_connections() {
-    let mut bench = Bench::new();
-    bench.push(1, 200, "A");
-    let (first, _) = bench.calls();
-    bench.push(1, 200, "B");
-    bench.push(2, 200, "C");
-    bench.push(1, 5, "D");
-    assert_eq!(bench.calls().1, ["0:D", "100:C"]);
-    bench
+    let mut harness = Harness::new();
+    harness.push(1, 200, "A");
+    let (first, _) = harness.calls();
+    harness.push(1, 200, "B");
+    harness.push(2, 200, "C");
+    harness.push(1, 5, "D");
+    assert_eq!(harness.calls().1, ["0:D", "100:C"]);
+    harness
         .forwarder
-        .ended(first[0], Outcome::Refused, &bench.map);
-    assert_eq!(bench.calls().1, ["100:AB"]);
+        .on_call_done(first[0], Outcome::Refused, &harness.map);
+    assert_eq!(harness.calls().1, ["100:AB"]);
 }
 
 #[test]
 fn commands_follow_their_slot_to_a_new_group_in_order() {
-    let mut bench = Bench::new();
-    bench.push(1, 9000, "A");
-    bench.push(1, 200, "B");
-    let (first, _) = bench.calls();
-    bench.push(1, 9000, "C");
-    bench.map.merge(led(8000..16384, 3, 0));
-    bench.push(1, 9000, "D");
-    assert!(bench.calls().1.is_empty());
-    bench.done(first[0], &["", "+OK"]);
-    assert_eq!(bench.calls().1, ["8000:ACD"]);
-    assert_eq!(bench.replies(), ["+OK"]);
+    let mut harness = Harness::new();
+    harness.push(1, 9000, "A");
+    harness.push(1, 200, "B");
+    let (first, _) = harness.calls();
+    harness.push(1, 9000, "C");
+    harness.map.merge(group_led_by(8000..16384, 3, 0));
+    harness.push(1, 9000, "D");
+    assert!(harness.calls().1.is_empty());
+    harness.done(first[0], &["", "+OK"]);
+    assert_eq!(harness.calls().1, ["8000:ACD"]);
+    assert_eq!(harness.replies(), ["+OK"]);
 }
 
 #[test]
-fn only_reads_are_repeated_when_a_leader_falls_silent() {
-    let mut bench = Bench::new();
-    bench.push(1, 200, "a");
-    bench.push(1, 200, "B");
-    bench.push(2, 200, "c");
-    let (first, _) = bench.calls();
-    bench.map.merge(led(100..16384, 4, 0));
-    bench.expire(1);
-    assert!(bench.replies().is_empty());
-    bench.expire(FORWARD_DEPOSED_MS + 1);
+fn only_reads_are_retried_when_the_leader_changes() {
+    let mut harness = Harness::new();
+    harness.push(1, 200, "a");
+    harness.push(1, 200, "B");
+    harness.push(2, 200, "c");
+    let (first, _) = harness.calls();
+    harness.map.merge(group_led_by(100..16384, 4, 0));
+    harness.expire(1);
+    assert!(harness.replies().is_empty());
+    harness.expire(FORWARD_DEPOSED_MS + 1);
     assert_eq!(
-        bench.replies(),
+        harness.replies(),
         ["-UNCERTAIN the write may or may not have been applied"; 2]
     );
-    assert_eq!(bench.calls().1, ["100:c"]);
-    bench.done(first[0], &["+late"; 3]);
-    assert!(bench.replies().is_empty());
+    assert_eq!(harness.calls().1, ["100:c"]);
+    harness.done(first[0], &["+late"; 3]);
+    assert!(harness.replies().is_empty());
 }
 
 #[test]
 fn a_group_without_a_leader_refuses_after_the_timeout_and_redirects_once_it_has_one() {
-    let mut bench = Bench::new();
-    bench.map.depose(100, 2);
-    bench.push(1, 200, "A");
-    bench.push(2, 5, "B");
-    assert_eq!(bench.calls().1, ["0:B"]);
-    bench.expire(BATCH_PATIENCE_MS);
-    bench.push(3, 300, "");
-    bench.expire(1);
+    let mut harness = Harness::new();
+    harness.map.invalidate_leader(100, 2);
+    harness.push(1, 200, "A");
+    harness.push(2, 5, "B");
+    assert_eq!(harness.calls().1, ["0:B"]);
+    harness.expire(BATCH_TIMEOUT_MS);
+    harness.push(3, 300, "");
+    harness.expire(1);
     assert_eq!(
-        bench.replies(),
+        harness.replies(),
         ["-CLUSTERDOWN no leader is known for slots 100-16383"]
     );
-    bench.map.merge(led(100..16384, 4, 0));
-    bench.forwarder.sought(100);
-    assert!(bench.calls().1.is_empty());
-    assert_eq!(bench.replies(), ["-MOVED 300 10.0.1.4:7000"]);
+    harness.map.merge(group_led_by(100..16384, 4, 0));
+    harness.forwarder.on_lookup_done(100);
+    assert!(harness.calls().1.is_empty());
+    assert_eq!(harness.replies(), ["-MOVED 300 10.0.1.4:7000"]);
 }
 
 #[test]
 fn a_command_times_out_although_every_tick_falls_between_two_attempts() {
     for has_refusing_leader in [false, true] {
-        let mut bench = Bench::new();
+        let mut harness = Harness::new();
         if !has_refusing_leader {
-            bench.map.depose(100, 2);
+            harness.map.invalidate_leader(100, 2);
         }
-        bench.push(1, 200, "A");
+        harness.push(1, 200, "A");
         let mut calls = Vec::new();
-        while bench.now_ms <= BATCH_PATIENCE_MS {
-            assert!(bench.replies().is_empty());
-            bench.forwarder.sought(100);
-            bench.expire(100);
+        while harness.now_ms <= BATCH_TIMEOUT_MS {
+            assert!(harness.replies().is_empty());
+            harness.forwarder.on_lookup_done(100);
+            harness.expire(100);
             for id in calls {
-                bench.forwarder.ended(id, Outcome::Refused, &bench.map);
+                harness
+                    .forwarder
+                    .on_call_done(id, Outcome::Refused, &harness.map);
             }
-            calls = bench.calls().0;
+            calls = harness.calls().0;
         }
         assert_eq!(
-            bench.replies(),
+            harness.replies(),
             ["-CLUSTERDOWN no leader is known for slots 100-16383"]
         );
     }

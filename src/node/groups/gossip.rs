@@ -5,7 +5,7 @@
 //! groups find each other after a restart.
 //!
 //! A group without a leader is probed on every tick, at all its members. That also tells a node at one of their addresses
-//! which has forgotten the cluster (`cluster/founding.rs`, `survey.rs`). A node that is asked by a group which it does not
+//! which has forgotten the cluster (`cluster/bootstrap_guard.rs`, `survey.rs`). A node that is asked by a group which it does not
 //! know, or in a new epoch, asks back.
 
 use std::cell::{Cell, RefCell};
@@ -27,31 +27,31 @@ use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc;
 use crate::node::cluster::topology::{GroupView, Topology};
 use crate::node::cluster::view::{MemberView, address_of};
-use crate::raft::{CallError, MemberState, shown_term};
+use crate::raft::{CallError, MemberState, display_term};
 use crate::rt::{self, net};
 
-use super::caller::Caller;
-use super::{Flag, GROUPS, Groups, done};
+use super::caller::GossipCaller;
+use super::{GROUPS, Groups, TaskLock, ok_response};
 
 /// Key of the groups' members in the meta store.
 pub const STORED_MAP: &str = "groups";
 
 pub(super) struct Gossip {
     due_ms: Cell<u64>,
-    round: Flag,
+    round: TaskLock,
     /// The node has started in a partitioned cluster, and has yet to ask whether its group was replaced meanwhile.
     is_first_round_due: Cell<bool>,
     /// The groups that had no leader when they were last asked.
-    silent: RefCell<BTreeSet<u16>>,
-    probing: Flag,
+    leaderless: RefCell<BTreeSet<u16>>,
+    probing: TaskLock,
     /// By group: counts the members that were tried.
-    turns: RefCell<BTreeMap<u16, usize>>,
+    cursors: RefCell<BTreeMap<u16, usize>>,
     /// A witness cannot read the catalog, and has yet to hear from a leader whether there are other groups.
-    is_unsure: Cell<bool>,
+    awaits_first_report: Cell<bool>,
     /// The map's seeds as they are on disk, and its changes that pub/sub knows.
     stored: RefCell<Vec<u8>>,
     relayed: Cell<u64>,
-    storing: Flag,
+    storing: TaskLock,
     routes: RefCell<Routes>,
 }
 
@@ -84,15 +84,15 @@ impl Gossip {
     pub(super) fn new(cluster: &Cluster) -> Gossip {
         Gossip {
             due_ms: Cell::new(0),
-            round: Flag::default(),
+            round: TaskLock::default(),
             is_first_round_due: Cell::new(!cluster.map.borrow().is_empty()),
-            silent: RefCell::default(),
-            probing: Flag::default(),
-            turns: RefCell::default(),
-            is_unsure: Cell::new(cluster.own.is_witness),
+            leaderless: RefCell::default(),
+            probing: TaskLock::default(),
+            cursors: RefCell::default(),
+            awaits_first_report: Cell::new(cluster.local.is_witness),
             stored: cluster.map.borrow().seeds().into(),
             relayed: Cell::new(0),
-            storing: Flag::default(),
+            storing: TaskLock::default(),
             routes: RefCell::default(),
         }
     }
@@ -106,10 +106,10 @@ impl Groups {
     /// This node's group among the others.
     pub fn topology(&self) -> Topology {
         let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
-        let mut own = self.own_group();
-        own.slots.end = own.slots.end.min(map.route(own.slots.start).end);
+        let mut local = self.local_group();
+        local.slots.end = local.slots.end.min(map.route(local.slots.start).end);
         let mut others = map.reports();
-        others.retain(|group| group.slots.start != own.slots.start);
+        others.retain(|group| group.slots.start != local.slots.start);
         let is_listed = |one: &&MemberState| {
             one.leaves_for
                 .is_some_and(|id| map.ids().any(|known| known == id))
@@ -126,32 +126,32 @@ impl Groups {
                 .filter(is_listed)
                 .map(|one| one.member.id)
                 .collect(),
-            is_forming: self.is_forming(),
+            is_bootstrapping: self.is_bootstrapping(),
             has_unowned_keys: catalog.has_unowned_keys(),
             owned: Some(catalog.slots()).filter(|slots| slots.count() > 0),
             is_split_undecided: catalog.undecided().is_some() || catalog.awaited().is_some(),
             catalog_digest,
-            own,
+            local,
             others,
         }
     }
 
     /// Brings the map up to the decisions of splits.
-    pub(super) fn settle_map(&self) {
+    pub(super) fn apply_split_decisions(&self) {
         let (mut map, catalog) = (self.cluster.map.borrow_mut(), self.catalog());
         let changes = map.changes();
-        match self.cluster.own.is_witness {
+        match self.cluster.local.is_witness {
             // It cannot read the decision. Its leader tells it of a group that has got its slots.
-            true => map.settle(|_| {
+            true => map.apply_decisions(|_| {
                 self.group()
-                    .split_under_way()
+                    .split_in_progress()
                     .is_none()
                     .then_some(Decision::Aborted)
             }),
-            false => map.settle(|handover| catalog.decision(handover)),
+            false => map.apply_decisions(|handover| catalog.decision(handover)),
         }
         if !catalog.is_partitioned() && catalog.split_epoch() > 0 {
-            map.forget_sole_group();
+            map.clear_if_single_group();
         }
         if map.changes() != changes {
             self.forwarder.borrow_mut().wake();
@@ -181,7 +181,7 @@ impl Groups {
     }
 
     /// This node's group as it sees it now.
-    fn own_group(&self) -> GroupView {
+    fn local_group(&self) -> GroupView {
         let (state, catalog) = (self.group().state(), self.catalog());
         let leads = state.leader == Some(state.node_id);
         let member = |one: &MemberState| MemberView {
@@ -190,7 +190,7 @@ impl Groups {
             zone: one.member.zone.clone(),
             voter: one.is_voter,
             is_witness: one.member.is_witness,
-            reachable: !leads || self.rpc().reaches(one),
+            reachable: !leads || self.rpc().is_reachable(one),
             last_contact_ms: None,
             matched_index: one.matched_index,
         };
@@ -206,7 +206,7 @@ impl Groups {
             slots,
             epoch: self.group().epoch(),
             is_undecided: false,
-            term: shown_term(state.term),
+            term: display_term(state.term),
             leader_id,
             members: staying.map(member).collect(),
             keys,
@@ -217,49 +217,49 @@ impl Groups {
     }
 
     /// The same for other nodes. `None` unless the shards have applied the entry that gave the group its slots.
-    fn own_report(&self) -> Option<GroupView> {
-        self.has_own_report().then(|| self.own_group())
+    fn local_report(&self) -> Option<GroupView> {
+        self.has_local_report().then(|| self.local_group())
     }
 
-    fn has_own_report(&self) -> bool {
+    fn has_local_report(&self) -> bool {
         let slots = self.catalog.borrow().slots();
         (1..crate::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
     }
 
     /// Answers a question for reports. A caller that may be superseded, or may have missed a split, gets the whole map.
-    pub(super) fn serve_reports(self: Rc<Self>, whole: bool, caller: Option<Caller>) -> Bytes {
+    pub(super) fn serve_reports(
+        self: Rc<Self>,
+        full_map: bool,
+        caller: Option<GossipCaller>,
+    ) -> Bytes {
         let Some(caller) = caller else {
-            return done(&self.reports(whole));
+            return ok_response(&self.reports(full_map));
         };
         let known = self.cluster.map.borrow().epoch(caller.group);
         let may_be_outdated =
             known != Some(caller.epoch) || self.cluster.map.borrow().may_overlap(caller.group);
-        let answer = done(&self.reports(whole || may_be_outdated));
+        let response = ok_response(&self.reports(full_map || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
                 // Without a caller, or two nodes that lack each other would ask on and on.
-                let mut question = self.request(GROUPS);
-                question.put_u8(true.into());
-                self.take_answer(
-                    self.rpc()
-                        .transport
-                        .call(&caller.address, question.freeze()),
-                )
-                .await;
+                let mut request = self.request(GROUPS);
+                request.put_u8(true.into());
+                self.receive_reports(self.rpc().transport.call(&caller.address, request.freeze()))
+                    .await;
             });
         }
-        answer
+        response
     }
 
-    /// The encoded report of this node's group, or the `whole` map.
-    pub(super) fn reports(&self, whole: bool) -> Vec<u8> {
-        let mut reports: Vec<GroupView> = self.own_report().into_iter().collect();
-        if whole {
+    /// The encoded report of this node's group, or the `full_map` map.
+    pub(super) fn reports(&self, full_map: bool) -> Vec<u8> {
+        let mut reports: Vec<GroupView> = self.local_report().into_iter().collect();
+        if full_map {
             let mut known = self.cluster.map.borrow().reports();
             known.retain(|group| {
                 reports
                     .iter()
-                    .all(|own| own.slots.start != group.slots.start)
+                    .all(|local| local.slots.start != group.slots.start)
             });
             reports.extend(known);
         }
@@ -267,7 +267,7 @@ impl Groups {
     }
 
     /// Takes encoded reports of another node.
-    pub(super) fn hear(self: &Rc<Self>, reports: &[u8]) {
+    pub(super) fn merge_reports(self: &Rc<Self>, reports: &[u8]) {
         self.cluster.map.borrow_mut().merge_encoded(reports);
         self.fence_if_superseded();
         self.forwarder.borrow_mut().wake();
@@ -294,32 +294,32 @@ impl Groups {
         let has_groups = !self.cluster.map.borrow().is_empty() || self.catalog().is_partitioned();
         // An aborted split may have left a map on disk.
         let has_stored = self.gossip.stored.borrow().len() > 1 || self.gossip.is_first_round_due();
-        if !has_groups && !has_stored && !self.gossip.is_unsure.get() {
+        if !has_groups && !has_stored && !self.gossip.awaits_first_report.get() {
             return;
         }
-        if !self.gossip.silent.borrow().is_empty()
-            && let Some(probing) = self.gossip.probing.raise()
+        if !self.gossip.leaderless.borrow().is_empty()
+            && let Some(probing) = self.gossip.probing.try_lock()
         {
             let groups = self.clone();
             rt::spawn(async move {
-                groups.probe_silent().await;
+                groups.probe_leaderless().await;
                 drop(probing);
             });
         }
-        if let Some(report) = self.own_report() {
+        if let Some(report) = self.local_report() {
             self.cluster.map.borrow_mut().merge(report);
         }
         self.store_map_if_changed();
         let map = self.cluster.map.borrow();
-        let is_complete = !map.has_gap() && map.ids().all(|id| map.has_led(id));
+        let is_complete = !map.has_gap() && map.ids().all(|id| map.has_had_leader(id));
         drop(map);
-        let now_ms = clock::steady_ms();
+        let now_ms = clock::monotonic_ms();
         // A node that lacks a group asks sooner.
         let early_ms = if is_complete { 0 } else { GOSSIP_MS * 3 / 4 };
         if now_ms + early_ms < self.gossip.due_ms.get() {
             return;
         }
-        let Some(round) = self.gossip.round.raise() else {
+        let Some(round) = self.gossip.round.try_lock() else {
             return;
         };
         self.gossip.due_ms.set(now_ms + GOSSIP_MS);
@@ -328,7 +328,7 @@ impl Groups {
             groups.gossip().await;
             if groups.gossip.is_first_round_due() {
                 // Any of their members may know that this node's group was replaced.
-                groups.probe_silent().await;
+                groups.probe_leaderless().await;
                 groups.gossip.is_first_round_due.set(false);
                 groups.update_gate();
             }
@@ -337,58 +337,58 @@ impl Groups {
     }
 
     async fn gossip(self: &Rc<Self>) {
-        let own = self.group().id();
-        if let Some((id, leader)) = self.leader_of(own)
-            && id != self.cluster.own.id
+        let local = self.group().id();
+        if let Some((id, leader)) = self.leader_of(local)
+            && id != self.cluster.local.id
         {
-            self.gossip.silent.take();
+            self.gossip.leaderless.take();
             // Not on the lane of forwarded batches, where a call makes the leader announce every commit.
             let call = self
                 .rpc()
                 .transport
-                .call_apart(&leader, self.question(true, None));
-            self.take_answer(call).await;
+                .call_eventual(&leader, self.reports_request(true, None));
+            self.receive_reports(call).await;
             return;
         }
         // A node that began with another's checkpoint has met no split, and may know no group but its own.
         if self.cluster.map.borrow().has_gap() {
-            self.poll(own, false).await;
+            self.poll(local, false).await;
         }
         let ids: Vec<u16> = self
             .cluster
             .map
             .borrow()
             .ids()
-            .filter(|id| *id != own)
+            .filter(|id| *id != local)
             .collect();
         let poll = async |id| self.poll(id, true).await || self.poll(id, false).await;
         let polled = join_all(ids.iter().copied().map(poll)).await;
-        let silent = ids
+        let leaderless = ids
             .into_iter()
             .zip(polled)
             .filter(|(_, has_leader)| !has_leader);
         self.gossip
-            .silent
-            .replace(silent.map(|(id, _)| id).collect());
+            .leaderless
+            .replace(leaderless.map(|(id, _)| id).collect());
     }
 
     /// Asks all members of the silent groups, and claims their addresses.
-    async fn probe_silent(self: &Rc<Self>) {
+    async fn probe_leaderless(self: &Rc<Self>) {
         let probe = async |(id, to): (u16, NodeAddress)| {
             let call = self
                 .rpc()
                 .transport
-                .call(&to, self.question(false, Some(id)));
-            if self.take_answer(call).await && self.leader_of(id).is_some() {
-                self.gossip.silent.borrow_mut().remove(&id);
+                .call(&to, self.reports_request(false, Some(id)));
+            if self.receive_reports(call).await && self.leader_of(id).is_some() {
+                self.gossip.leaderless.borrow_mut().remove(&id);
             }
         };
-        join_all(self.silent_members().into_iter().map(probe)).await;
+        join_all(self.leaderless_members().into_iter().map(probe)).await;
     }
 
-    fn silent_members(&self) -> Vec<(u16, NodeAddress)> {
-        let (map, silent) = (self.cluster.map.borrow(), self.gossip.silent.borrow());
-        let is_probed = |id: &u16| silent.contains(id) && map.epoch(*id).is_some();
+    fn leaderless_members(&self) -> Vec<(u16, NodeAddress)> {
+        let (map, leaderless) = (self.cluster.map.borrow(), self.gossip.leaderless.borrow());
+        let is_probed = |id: &u16| leaderless.contains(id) && map.epoch(*id).is_some();
         let members = map
             .members()
             .filter(|(id, one)| is_probed(id) && one.address != self.cluster.address);
@@ -405,9 +405,12 @@ impl Groups {
         else {
             return false;
         };
-        let whole = self.cluster.map.borrow().has_gap();
-        let call = self.rpc().transport.call(&to, self.question(whole, None));
-        self.take_answer(call).await && self.leader_of(id).is_some()
+        let full_map = self.cluster.map.borrow().has_gap();
+        let call = self
+            .rpc()
+            .transport
+            .call(&to, self.reports_request(full_map, None));
+        self.receive_reports(call).await && self.leader_of(id).is_some()
     }
 
     /// The members of a group in turn. If none leads, it may have moved: discovered nodes take their turns too.
@@ -422,19 +425,22 @@ impl Groups {
             candidates.extend(finder.addresses().into_iter().filter(is_new));
         }
         candidates.retain(|address| *address != self.cluster.address);
-        let mut turns = self.gossip.turns.borrow_mut();
-        let turn = turns.entry(id).and_modify(|turn| *turn += 1).or_default();
-        let at = turn.checked_rem(candidates.len())?;
+        let mut cursors = self.gossip.cursors.borrow_mut();
+        let cursor = cursors
+            .entry(id)
+            .and_modify(|cursor| *cursor += 1)
+            .or_default();
+        let at = cursor.checked_rem(candidates.len())?;
         Some(candidates.swap_remove(at))
     }
 
-    fn question(&self, whole: bool, claimed: Option<u16>) -> Bytes {
+    fn reports_request(&self, full_map: bool, claimed: Option<u16>) -> Bytes {
         let mut request = self.request(GROUPS);
         // A node that has not replayed its log names no epoch, and has to hear of a later one too.
-        let is_named = self.has_own_report();
-        request.put_u8((whole || !is_named || self.gossip.is_first_round_due()).into());
-        if is_named {
-            let caller = Caller {
+        let has_identity = self.has_local_report();
+        request.put_u8((full_map || !has_identity || self.gossip.is_first_round_due()).into());
+        if has_identity {
+            let caller = GossipCaller {
                 group: self.group().id(),
                 epoch: self.group().epoch(),
                 claimed,
@@ -445,17 +451,17 @@ impl Groups {
         request.freeze()
     }
 
-    async fn take_answer(
+    async fn receive_reports(
         self: &Rc<Self>,
         call: impl Future<Output = Result<Bytes, CallError>>,
     ) -> bool {
-        let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
-        let answer = answer.and_then(Result::ok);
-        let Some(reports) = answer.as_deref().and_then(rpc::done) else {
+        let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+        let response = response.and_then(Result::ok);
+        let Some(reports) = response.as_deref().and_then(rpc::parse_ok) else {
             return false;
         };
-        self.gossip.is_unsure.set(false);
-        self.hear(reports);
+        self.gossip.awaits_first_report.set(false);
+        self.merge_reports(reports);
         true
     }
 
@@ -470,7 +476,7 @@ impl Groups {
         if self.is_map_stored() || self.has_stopped() {
             return;
         }
-        let Some(storing) = self.gossip.storing.raise() else {
+        let Some(storing) = self.gossip.storing.try_lock() else {
             return;
         };
         self.update_relay();

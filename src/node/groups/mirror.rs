@@ -10,31 +10,31 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
 use crate::catalog::{Change, version};
+use crate::command::group_split;
 use crate::command::handover::OUTRANK;
-use crate::command::partition;
-use crate::limits::{BATCH_PATIENCE_MS, SHARED_CATALOG_WAIT_MS};
+use crate::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::rpc;
 use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
-use super::{DIFFERENCE, Groups, MIRROR, POLL, done};
+use super::{DIFFERENCE, Groups, MIRROR, POLL, ok_response};
 
 impl Groups {
     /// First group: waits until the other groups have its changes so far, or for the timeout. Returns the revision.
-    pub(super) async fn spread_catalog(self: &Rc<Self>) -> u64 {
-        let Ok(Reply::Int(revision)) = self.run(partition::REVISION, &[]).await else {
+    pub(super) async fn propagate_catalog(self: &Rc<Self>) -> u64 {
+        let Ok(Reply::Int(revision)) = self.run(group_split::REVISION, &[]).await else {
             return 0;
         };
         let revision = revision as u64;
         let has_arrived = || self.catalog.borrow().revision() >= revision;
         self.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
-        let tell = async |id: u16| -> Option<()> {
+        let notify = async |id: u16| -> Option<()> {
             if self.leader_of(id).is_none() {
                 self.poll(id, true).await;
             }
             let mut request = self.request(MIRROR);
             request.put_u64_le(revision);
-            self.ask(&self.leader_of(id)?.1, request)
+            self.call_node(&self.leader_of(id)?.1, request)
                 .await
                 .ok()
                 .map(drop)
@@ -47,49 +47,49 @@ impl Groups {
             .filter(|id| *id != 0)
             .collect();
         let timeout = Duration::from_millis(SHARED_CATALOG_WAIT_MS);
-        net::within(timeout, join_all(others.into_iter().map(tell))).await;
+        net::with_timeout(timeout, join_all(others.into_iter().map(notify))).await;
         revision
     }
 
     pub(super) fn serve_difference(&self, inventory: &[u8]) -> Bytes {
         let catalog = self.catalog();
-        if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.own.is_witness {
-            return rpc::text("this node does not have the shared catalog");
+        if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.local.is_witness {
+            return rpc::error("this node does not have the shared catalog");
         }
         match Change::from_bytes(inventory) {
-            Ok(inventory) => done(&catalog.difference(&inventory).to_bytes()),
-            Err(why) => rpc::text(&why),
+            Ok(inventory) => ok_response(&catalog.difference(&inventory).to_bytes()),
+            Err(reason) => rpc::error(&reason),
         }
     }
 
     pub(super) async fn serve_mirror(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let Ok(revision) = body.try_get_u64_le() else {
-            return rpc::text("truncated request");
+            return rpc::error("truncated request");
         };
         while self.catalog().revision() < revision {
-            let Some(_mirroring) = self.mirroring.raise() else {
+            let Some(_mirroring) = self.mirroring.try_lock() else {
                 rt::sleep(POLL).await;
                 continue;
             };
             if self.mirror().await.is_none() {
-                return rpc::text("cannot fetch the shared catalog");
+                return rpc::error("cannot fetch the shared catalog");
             }
         }
         rpc::ok()
     }
 
     /// On the first group's leader: outranks a higher revision, which is from before a forced recovery.
-    fn outrank_others(self: &Rc<Self>) {
+    fn raise_revision(self: &Rc<Self>) {
         let (highest, catalog) = (self.cluster.map.borrow().highest_revision(), self.catalog());
         let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
-        let Some(mirroring) = is_due.then(|| self.mirroring.raise()).flatten() else {
+        let Some(mirroring) = is_due.then(|| self.mirroring.try_lock()).flatten() else {
             return;
         };
         let groups = self.clone();
         rt::spawn(async move {
             // This node's catalog may only be outdated.
-            let own = groups.run(partition::REVISION, &[]).await;
-            if matches!(own, Ok(Reply::Int(own)) if (own as u64) < highest) {
+            let local = groups.run(group_split::REVISION, &[]).await;
+            if matches!(local, Ok(Reply::Int(local)) if (local as u64) < highest) {
                 groups
                     .run(OUTRANK, &[highest.to_string().as_bytes()])
                     .await
@@ -100,14 +100,14 @@ impl Groups {
     }
 
     /// On a leader: fetches the changes that the first group reports.
-    pub(super) fn mirror_when_behind(self: &Rc<Self>) {
+    pub(super) fn mirror_if_stale(self: &Rc<Self>) {
         if self.group().id() == 0 {
-            return self.outrank_others();
+            return self.raise_revision();
         }
         let (first, catalog) = (self.cluster.map.borrow().report(0), self.catalog());
         let is_ahead = first
             .is_some_and(|first| first.leader_id.is_some() && first.revision > catalog.revision());
-        if is_ahead && let Some(mirroring) = self.mirroring.raise() {
+        if is_ahead && let Some(mirroring) = self.mirroring.try_lock() {
             let groups = self.clone();
             rt::spawn(async move {
                 groups.mirror().await;
@@ -124,27 +124,27 @@ impl Groups {
         }
         let mut request = self.request(DIFFERENCE);
         request.put_slice(&catalog.inventory().to_bytes());
-        let call = self.ask(&self.leader_of(0)?.1, request);
-        let answer = net::within(Duration::from_millis(BATCH_PATIENCE_MS), call)
+        let call = self.call_node(&self.leader_of(0)?.1, request);
+        let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
             .await?
             .ok()?;
-        let difference = rpc::done(&answer)?;
+        let difference = rpc::parse_ok(&response)?;
         // What this build cannot apply must not reach the log.
         let (change, base) = (Change::from_bytes(difference).ok()?, catalog.revision());
         let needed_version = change.version_of_settings();
         (*catalog)
             .clone()
-            .make(catalog.mirroring(base, change)?)
+            .apply_change(catalog.mirror_change(base, change)?)
             .ok()?;
         // The first group's version has risen before this one's, which follows even if a member is down.
         if needed_version > catalog.version() {
             self.cluster.first_group_version.set(needed_version);
-            let has_risen = || self.catalog.borrow().version() >= needed_version;
-            let risen = self.wait_until(SHARED_CATALOG_WAIT_MS, has_risen);
-            risen.await.then_some(())?;
+            let is_upgraded = || self.catalog.borrow().version() >= needed_version;
+            let upgraded = self.wait_until(SHARED_CATALOG_WAIT_MS, is_upgraded);
+            upgraded.await.then_some(())?;
         }
         let arguments = [base.to_string().into_bytes(), difference.to_vec()];
-        self.run(partition::MIRROR, &[&arguments[0], &arguments[1]])
+        self.run(group_split::MIRROR, &[&arguments[0], &arguments[1]])
             .await
             .ok()?;
         let has_advanced = || self.catalog.borrow().revision() > base;

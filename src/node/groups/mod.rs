@@ -5,7 +5,7 @@
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
 //! | `objections` | what speaks against a split, and what `FORCE` overrides |
 //! | `decision` | ends the split: the old group gives the slots, or aborts |
-//! | `upkeep` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
+//! | `maintenance` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
 //! | `unowned` | has the replicas drop the keys of other groups |
 //! | `gossip`, `caller` | keep the map of the groups current |
 //! | `survey`, `fence` | ask the other groups before a forced recovery, and stop the nodes that it has left behind |
@@ -15,7 +15,7 @@
 //! | `usage` | what the cores report: sizes, and what clients do that a split would change |
 //!
 //! Invariants
-//! - A group serves a slot only while its own log says so (`catalog/partition.rs`, `shard/partition.rs`).
+//! - A group serves a slot only while its own log says so (`catalog/owned_slots.rs`, `shard/ownership.rs`).
 //! - A group begins by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
 //! - A slot belongs to the nearest group at or below it whose split is final, in that group's highest epoch.
 //! - A forwarded command is sent again only if it has certainly not run, or is a read.
@@ -41,13 +41,13 @@ mod forwarder;
 #[cfg(test)]
 mod forwarder_tests;
 mod gossip;
+mod maintenance;
 mod mirror;
 mod objections;
 mod serve;
 mod split;
 pub mod survey;
 mod unowned;
-mod upkeep;
 pub mod usage;
 mod walk;
 
@@ -68,13 +68,13 @@ use crate::error::Unavailable;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::order::gate::Gate;
-use crate::node::order::proxy::{Request, replies_in};
+use crate::node::order::proxy::{Request, decode_replies};
 use crate::raft::{CallError, ChangeError, Group};
 use crate::resp::Protocol;
 use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
-use caller::Caller;
+use caller::GossipCaller;
 pub use forwarder::Forwarded;
 use forwarder::Forwarder;
 use gossip::Gossip;
@@ -107,13 +107,13 @@ pub struct Groups {
     replicas: Cell<usize>,
     forwarder: RefCell<Forwarder>,
     gossip: Gossip,
-    splitting: Flag,
-    upkeep: Flag,
-    /// For steps that must not wait for that of `upkeep`.
-    inquiry: Flag,
-    mirroring: Flag,
-    /// The catalog has changed since [`Groups::keep_up`] last ran.
-    is_upkeep_due: Cell<bool>,
+    splitting: TaskLock,
+    maintenance: TaskLock,
+    /// For steps that must not wait for that of `maintenance`.
+    inquiry: TaskLock,
+    mirroring: TaskLock,
+    /// The catalog has changed since [`Groups::maintain`] last ran.
+    is_maintenance_due: Cell<bool>,
     /// The split and the term in which this leader waits for the new group, and since when.
     undecided_since: Cell<Option<((Handover, u64), u64)>>,
     /// Of the catalog's shared part, once asked for.
@@ -124,18 +124,18 @@ pub struct Groups {
 
 /// Admits one task at a time.
 #[derive(Default)]
-struct Flag(Rc<Cell<bool>>);
+struct TaskLock(Rc<Cell<bool>>);
 
-struct Raised(Rc<Cell<bool>>);
+struct TaskGuard(Rc<Cell<bool>>);
 
-impl Flag {
+impl TaskLock {
     /// `None` if another task has it.
-    fn raise(&self) -> Option<Raised> {
-        (!self.0.replace(true)).then(|| Raised(self.0.clone()))
+    fn try_lock(&self) -> Option<TaskGuard> {
+        (!self.0.replace(true)).then(|| TaskGuard(self.0.clone()))
     }
 }
 
-impl Drop for Raised {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         self.0.set(false);
     }
@@ -150,11 +150,11 @@ impl Groups {
             usage: RefCell::default(),
             replicas: Cell::new(0),
             forwarder: RefCell::default(),
-            splitting: Flag::default(),
-            upkeep: Flag::default(),
-            inquiry: Flag::default(),
-            mirroring: Flag::default(),
-            is_upkeep_due: Cell::new(false),
+            splitting: TaskLock::default(),
+            maintenance: TaskLock::default(),
+            inquiry: TaskLock::default(),
+            mirroring: TaskLock::default(),
+            is_maintenance_due: Cell::new(false),
             undecided_since: Cell::new(None),
             catalog_digest: Cell::new(None),
             is_fencing: Cell::new(false),
@@ -171,11 +171,11 @@ impl Groups {
         self.usage.replace(usage);
     }
 
-    pub fn follow_catalog(&self, catalog: Arc<Catalog>) {
-        self.is_upkeep_due.set(catalog.awaited().is_some());
+    pub fn on_catalog_change(&self, catalog: Arc<Catalog>) {
+        self.is_maintenance_due.set(catalog.awaited().is_some());
         self.catalog.replace(catalog);
         self.catalog_digest.set(None);
-        self.settle_map();
+        self.apply_split_decisions();
         self.update_gate();
     }
 
@@ -184,8 +184,8 @@ impl Groups {
         let slots = self.catalog.borrow().slots();
         let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();
         self.rpc().sequencer.set_gate(match slots.count() {
-            _ if self.cluster.own.is_witness => Gate::Open,
-            1.. if !is_in_doubt => Gate::In(slots.start),
+            _ if self.cluster.local.is_witness => Gate::Open,
+            1.. if !is_in_doubt => Gate::OpenIn(slots.start),
             _ => Gate::Closed,
         });
     }
@@ -193,11 +193,11 @@ impl Groups {
     /// About ten times a second. `replicas` servers of Redis replicate from this node.
     pub fn tick(self: &Rc<Self>, replicas: usize) {
         self.replicas.set(replicas);
-        self.settle_map();
+        self.apply_split_decisions();
         self.gossip_when_due();
         if self.cluster.map.borrow().changes() > 0 || self.catalog().is_partitioned() {
             self.expire_calls();
-            self.keep_up();
+            self.maintain();
         }
     }
 
@@ -219,12 +219,12 @@ impl Groups {
     }
 
     fn leads(&self) -> bool {
-        let standing = self.group().standing();
-        standing.leads && standing.has_quorum
+        let raft_status = self.group().status();
+        raft_status.leads && raft_status.has_quorum
     }
 
     fn has_stopped(&self) -> bool {
-        self.group().standing().failed
+        self.group().status().failed
     }
 
     /// Waits until `is_done`, for `timeout_ms` at most. Returns whether it is.
@@ -240,11 +240,11 @@ impl Groups {
     }
 
     /// Awaits what the shards are to answer; `None` if the node stops first.
-    async fn unless_stopped<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
-        let mut answer = pin!(answer);
+    async fn unless_stopped<T>(&self, response: impl Future<Output = T>) -> Option<T> {
+        let mut response = pin!(response);
         while !self.has_stopped() {
-            if let Some(answer) = net::within(STOP_POLL, &mut answer).await {
-                return Some(answer);
+            if let Some(response) = net::with_timeout(STOP_POLL, &mut response).await {
+                return Some(response);
             }
         }
         None
@@ -255,18 +255,21 @@ impl Groups {
     /// # Errors
     /// It was refused, has failed, or its outcome is unknown.
     async fn run(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
-        let (mut command, mut request) = (Vec::new(), Request::at(Durability::High));
+        let (mut command, mut request) = (Vec::new(), Request::with_durability(Durability::High));
         mutation::write_slices(&mut command, id, mutation::MANY, 0, arguments);
         let is_read = by_id(id).is_some_and(|spec| !spec.writes());
         request.push(&command, is_read, Protocol::Resp2);
-        let taken = self.rpc().sequencer.take_guests(request.to_bytes());
-        let answer = self
-            .unless_stopped(taken.ok_or(Unavailable::NoLeader)?)
+        let submitted = self.rpc().sequencer.submit_proxied(request.to_bytes());
+        let response = self
+            .unless_stopped(submitted.ok_or(Unavailable::NoLeader)?)
             .await;
-        let answer = answer.and_then(Result::ok).ok_or(Unavailable::Stopping)?;
-        let replies = answer.and_then(replies_in).ok_or(Unavailable::NoLeader)?.1;
+        let response = response.and_then(Result::ok).ok_or(Unavailable::Stopping)?;
+        let replies = response
+            .and_then(decode_replies)
+            .ok_or(Unavailable::NoLeader)?
+            .1;
         match replies.first().and_then(|reply| crate::resp::parse(reply)) {
-            Some(Reply::Error(why)) => Err(ChangeError::Late(why)),
+            Some(Reply::Error(reason)) => Err(ChangeError::Timeout(reason)),
             Some(reply) => Ok(reply),
             None => Err(Unavailable::NoLeader.into()),
         }
@@ -278,7 +281,7 @@ impl Groups {
     }
 
     /// Calls a node, which may be this one.
-    fn ask(
+    fn call_node(
         self: &Rc<Self>,
         to: &NodeAddress,
         request: BytesMut,
@@ -286,8 +289,8 @@ impl Groups {
         if *to != self.cluster.address {
             return self.rpc().transport.call(to, request.freeze());
         }
-        let answer = self.clone().call(request.freeze());
-        Box::pin(async { Ok(answer.await) })
+        let response = self.clone().call(request.freeze());
+        Box::pin(async { Ok(response.await) })
     }
 }
 
@@ -299,38 +302,41 @@ fn request(kind: u8, cluster_id: u64) -> BytesMut {
 }
 
 /// A successful answer with this result.
-fn done(result: &[u8]) -> Bytes {
+fn ok_response(result: &[u8]) -> Bytes {
     [&rpc::ok()[..], result].concat().into()
 }
 
 impl Partitioner for Groups {
     fn call(self: Rc<Self>, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let now = |answer: Bytes| Box::pin(ready(answer));
+        let respond = |response: Bytes| Box::pin(ready(response));
         let cluster_id = self.cluster.cluster_id.known();
         if cluster_id == 0 || request.get(1..9) != Some(&cluster_id.to_le_bytes()) {
-            if let Some(caller) = Caller::of(&request)
+            if let Some(caller) = GossipCaller::from_request(&request)
                 && let Some(claimed) = caller.claimed
             {
-                self.heed_claim(&caller, claimed);
+                self.handle_claim(&caller, claimed);
             }
-            return now(rpc::text(
+            return respond(rpc::error(
                 "belongs to another cluster, or has yet to learn the id of its own",
             ));
         }
         let body = request.slice(9..);
         match request[0] {
-            GROUPS => now(self.serve_reports(body.first() == Some(&1), Caller::of(&request))),
+            GROUPS => respond(self.serve_reports(
+                body.first() == Some(&1),
+                GossipCaller::from_request(&request),
+            )),
             DECIDE => Box::pin(self.serve_decision(body)),
-            SHARED_CATALOG if !self.cluster.own.is_witness => {
-                now(done(&self.catalog().shared_copy().to_bytes()))
+            SHARED_CATALOG if !self.cluster.local.is_witness => {
+                respond(ok_response(&self.catalog().shared_copy().to_bytes()))
             }
             RUN => self.serve(&body),
             ACKS => Box::pin(self.serve_acks(body)),
-            DIFFERENCE => now(self.serve_difference(&body)),
+            DIFFERENCE => respond(self.serve_difference(&body)),
             MIRROR => Box::pin(self.serve_mirror(body)),
-            OBJECTIONS => now(done(self.objection().unwrap_or_default().as_bytes())),
-            CLEAN_SLOTS => now(self.serve_clean_slots()),
-            _ => now(rpc::text("request type not supported by this version")),
+            OBJECTIONS => respond(ok_response(self.objection().unwrap_or_default().as_bytes())),
+            CLEAN_SLOTS => respond(self.serve_clean_slots()),
+            _ => respond(rpc::error("request type not supported by this version")),
         }
     }
 
@@ -341,8 +347,8 @@ impl Partitioner for Groups {
         force: bool,
     ) -> LocalBoxFuture<'static, Result<(), ChangeError>> {
         Box::pin(async move {
-            match self.is_forming() {
-                true => Err(ChangeError::Late(
+            match self.is_bootstrapping() {
+                true => Err(ChangeError::Timeout(
                     "the bootstrap is still forming its groups".into(),
                 )),
                 false => self.split_off(ids, slot, force).await,
@@ -359,7 +365,7 @@ impl Partitioner for Groups {
         group.filter(|group| *group != self.group().id())
     }
 
-    fn is_forming(&self) -> bool {
+    fn is_bootstrapping(&self) -> bool {
         self.catalog().planned_groups() > 1
     }
 

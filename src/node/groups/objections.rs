@@ -12,7 +12,7 @@ use crate::node::cluster::view::address_of;
 use crate::raft::{ChangeError, Member, MemberState};
 use crate::rt::{self, net};
 
-use super::split::{ASK_AGAIN, invalid, late};
+use super::split::{POLL_INTERVAL, invalid, try_again};
 use super::usage::Use;
 use super::{Groups, OBJECTIONS};
 
@@ -102,9 +102,9 @@ impl Groups {
             )
         }));
         let members = state.members.iter().map(|one| &one.member);
-        let answers = members.map(|member| self.objection_of(member, ids.contains(&member.id)));
-        for answer in join_all(answers).await {
-            objections.extend(answer?);
+        let responses = members.map(|member| self.objection_of(member, ids.contains(&member.id)));
+        for response in join_all(responses).await {
+            objections.extend(response?);
         }
         match force || objections.is_empty() {
             true => Ok(()),
@@ -124,15 +124,21 @@ impl Groups {
         let address = address_of(member);
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         loop {
-            let call = self.ask(&address, self.request(OBJECTIONS));
-            let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
-            match answer.and_then(Result::ok).as_deref().and_then(rpc::done) {
-                Some(why @ [_, ..]) => {
-                    let why = String::from_utf8_lossy(why);
-                    return Ok(Some(format!("{} {why}", address.client())));
+            let call = self.call_node(&address, self.request(OBJECTIONS));
+            let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+            match response
+                .and_then(Result::ok)
+                .as_deref()
+                .and_then(rpc::parse_ok)
+            {
+                Some(reason @ [_, ..]) => {
+                    let reason = String::from_utf8_lossy(reason);
+                    return Ok(Some(format!("{} {reason}", address.client())));
                 }
-                None if is_leaving && Instant::now() < deadline => rt::sleep(ASK_AGAIN).await,
-                None if is_leaving => return late(format!("{} does not answer", address.client())),
+                None if is_leaving && Instant::now() < deadline => rt::sleep(POLL_INTERVAL).await,
+                None if is_leaving => {
+                    return try_again(format!("{} does not answer", address.client()));
+                }
                 _ => return Ok(None),
             }
         }
@@ -192,7 +198,9 @@ mod tests {
             ),
         ] {
             let found = weaknesses(&group(copies, witnesses), &group(learners, 0));
-            let ends = found.iter().filter_map(|why| why.split("fewer ").nth(1));
+            let ends = found
+                .iter()
+                .filter_map(|reason| reason.split("fewer ").nth(1));
             assert_eq!(Vec::from_iter(ends), expected);
         }
     }

@@ -17,12 +17,12 @@ use futures::future::{LocalBoxFuture, ready};
 use crate::command::{EXEC, Flags, by_id, custom, mutation, queued_command};
 use crate::error::Unavailable;
 use crate::limits::WAIT_ROUND_MS;
-use crate::node::cluster::acks::Awaited;
+use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::proxy::{ALL, Request, replies_in};
+use crate::node::order::proxy::{ALL, Request, decode_replies};
 use crate::resp::Error;
 
-use super::{Groups, done};
+use super::{Groups, ok_response};
 
 pub(super) const RAN: u8 = 0;
 pub(super) const REFUSED: u8 = 1;
@@ -32,52 +32,52 @@ impl Groups {
     /// The commands are queued before this returns, so calls keep their order.
     pub(super) fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let head = body.first_chunk::<3>();
-        let is_own = |head: &&[u8; 3]| head[..2] == self.group().id().to_le_bytes();
+        let is_local_group = |head: &&[u8; 3]| head[..2] == self.group().id().to_le_bytes();
         let Some([_, _, is_shared]) = head
-            .filter(is_own)
-            .filter(|_| self.leads() && self.awaited().is_none())
+            .filter(is_local_group)
+            .filter(|_| self.leads() && self.awaited_split().is_none())
             .copied()
         else {
-            return Box::pin(ready(self.answer(REFUSED, 0, true, &[])));
+            return Box::pin(ready(self.build_response(REFUSED, 0, true, &[])));
         };
-        let request = self.screened(body.slice(3..));
-        let Some(served) = request.and_then(|one| self.rpc().sequencer.take_guests(one)) else {
-            return Box::pin(ready(rpc::text("cannot parse the forwarded commands")));
+        let request = self.check_admission(body.slice(3..));
+        let Some(served) = request.and_then(|one| self.rpc().sequencer.submit_proxied(one)) else {
+            return Box::pin(ready(rpc::error("cannot parse the forwarded commands")));
         };
         Box::pin(async move {
             let replies = match self.unless_stopped(served).await {
                 Some(Ok(Some(replies))) => replies,
-                Some(Ok(None)) => return self.answer(REFUSED, 0, true, &[]),
-                Some(Err(_)) | None => return self.answer(UNKNOWN, 0, false, &[]),
+                Some(Ok(None)) => return self.build_response(REFUSED, 0, true, &[]),
+                Some(Err(_)) | None => return self.build_response(UNKNOWN, 0, false, &[]),
             };
             let revision = match is_shared {
                 0 => 0,
-                _ => self.spread_catalog().await,
+                _ => self.propagate_catalog().await,
             };
-            let parsed = replies_in(replies.clone());
+            let parsed = decode_replies(replies.clone());
             let has_moved = parsed.is_some_and(|(_, replies)| replies.iter().any(Bytes::is_empty));
-            self.answer(RAN, revision, has_moved, &replies)
+            self.build_response(RAN, revision, has_moved, &replies)
         })
     }
 
-    fn answer(&self, kind: u8, revision: u64, with_map: bool, replies: &[u8]) -> Bytes {
+    fn build_response(&self, kind: u8, revision: u64, with_map: bool, replies: &[u8]) -> Bytes {
         let map = if with_map {
             self.reports(true)
         } else {
             Vec::new()
         };
-        let mut answer = BytesMut::with_capacity(13 + map.len() + replies.len());
-        answer.put_u8(kind);
-        answer.put_u64_le(revision);
-        answer.put_u32_le(map.len() as u32);
-        answer.put_slice(&map);
-        answer.put_slice(replies);
-        answer.freeze()
+        let mut response = BytesMut::with_capacity(13 + map.len() + replies.len());
+        response.put_u8(kind);
+        response.put_u64_le(revision);
+        response.put_u32_le(map.len() as u32);
+        response.put_slice(&map);
+        response.put_slice(replies);
+        response.freeze()
     }
 
     /// Applies the admission checks that depend on this group: its memory, and its voters.
-    fn screened(&self, request: Bytes) -> Option<Bytes> {
-        if request.first()? & ALL != 0 && self.rpc().copies.are_voters_missing() {
+    fn check_admission(&self, request: Bytes) -> Option<Bytes> {
+        if request.first()? & ALL != 0 && self.rpc().acks.are_voters_missing() {
             let error = Unavailable::NoReplicas.to_string();
             let refused = Request::rewritten(&request, |_, out| write_error(&error, out))?;
             return Some(refused.without_all().to_bytes());
@@ -94,23 +94,23 @@ impl Groups {
             body.try_get_u16_le()
                 .ok()
                 .filter(|id| *id == self.group().id())?;
-            let awaited = Awaited {
+            let wait = ReplicaWait {
                 index: body.try_get_u64_le().ok()?,
                 replicas: body.try_get_u8().ok()?,
                 on_disk: body.try_get_u8().ok()? != 0,
-                until_ms: 0,
-                found: 0,
-                began_on_primary: true,
+                deadline_ms: 0,
+                acked: 0,
+                started_on_primary: true,
             };
-            Some((awaited, u64::from(body.try_get_u16_le().ok()?)))
+            Some((wait, u64::from(body.try_get_u16_le().ok()?)))
         };
-        let Some((awaited, timeout_ms)) = read() else {
-            return rpc::text("this node is not of that group");
+        let Some((wait, timeout_ms)) = read() else {
+            return rpc::error("this node is not of that group");
         };
         let timeout = Duration::from_millis(timeout_ms.min(WAIT_ROUND_MS));
-        match self.rpc().copies.awaited(awaited, timeout).await {
-            Ok(count) => done(&[count as u8]),
-            Err(error) => rpc::text(&error.to_string()),
+        match self.rpc().acks.wait_for_replicas(wait, timeout).await {
+            Ok(count) => ok_response(&[count as u8]),
+            Err(error) => rpc::error(&error.to_string()),
         }
     }
 }
@@ -128,7 +128,7 @@ fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
         None => {
             let start = out.len();
             out.extend_from_slice(command);
-            mutation::note_memory_full(&mut out[start..]);
+            mutation::set_memory_full(&mut out[start..]);
         }
     }
 }
@@ -137,14 +137,14 @@ fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
 fn out_of_memory(command: &[u8]) -> Option<String> {
     let (head, mut spans, mut inner) = (mutation::head(command)?, Vec::new(), Vec::new());
     let (spec, args) =
-        custom::stands_for(by_id(head.id)?, mutation::args(command, head, &mut spans)?);
+        custom::resolve_placeholder(by_id(head.id)?, mutation::args(command, head, &mut spans)?);
     let error = Error::OUT_OF_MEMORY.0;
     if spec.id != EXEC {
         return spec.flags.has(Flags::DENYOOM).then(|| error.to_string());
     }
-    let mut grows = |queued| {
+    let mut needs_memory = |queued| {
         queued_command(queued, &mut inner).is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
     };
-    let grows = args.iter_from(2).any(&mut grows);
-    grows.then(|| format!("EXECABORT Transaction discarded because of: {error}"))
+    let needs_memory = args.iter_from(2).any(&mut needs_memory);
+    needs_memory.then(|| format!("EXECABORT Transaction discarded because of: {error}"))
 }

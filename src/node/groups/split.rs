@@ -1,7 +1,7 @@
 //! `RAFT SPLIT` on the leader: its conditions, the choice of the slot, and the split entry.
 //!
 //! Nothing changes before that entry is appended, and nothing here is needed after it: `raft/group/split.rs` starts
-//! the new group, `decision.rs` ends the split, and `upkeep.rs` does the rest on whichever node leads.
+//! the new group, `decision.rs` ends the split, and `maintenance.rs` does the rest on whichever node leads.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use crate::catalog::{Catalog, Handover, version};
-use crate::command::partition::WEIGH;
+use crate::command::group_split::WEIGH;
 use crate::error::Unavailable;
 use crate::limits::{
-    CAUGHT_UP_ENTRIES_MAX, DIGESTS_KEPT, FORWARD_BACKOFF_MS_MAX, GOSSIP_MS, SPLIT_WAIT_MS,
+    CAUGHT_UP_ENTRIES_MAX, DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_MS, SPLIT_WAIT_MS,
 };
-use crate::node::cluster::digests::Point;
+use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::membership::Partitioner;
 use crate::node::cluster::view::address_of;
 use crate::raft::{ChangeError, EPOCH_MAX, Member};
@@ -29,14 +29,14 @@ use super::walk::Walk;
 const WEIGHT_BYTES: usize = 10;
 
 /// The pause between two questions to a learner or to the new group.
-pub(super) const ASK_AGAIN: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
 
-pub(super) fn invalid<T>(why: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Invalid(why.into()))
+pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
+    Err(ChangeError::Invalid(reason.into()))
 }
 
-pub(super) fn late<T>(why: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Late(why.into()))
+pub(super) fn try_again<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
+    Err(ChangeError::Timeout(reason.into()))
 }
 
 impl Groups {
@@ -50,10 +50,10 @@ impl Groups {
         slot: Option<u16>,
         force: bool,
     ) -> Result<(), ChangeError> {
-        let Some(_splitting) = self.splitting.raise() else {
-            return late("another split is in progress");
+        let Some(_splitting) = self.splitting.try_lock() else {
+            return try_again("another split is in progress");
         };
-        let term = self.group().standing().term;
+        let term = self.group().status().term;
         let learners = self.learners(&ids)?;
         self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
             .await;
@@ -61,35 +61,35 @@ impl Groups {
         self.check_sole_owner().await?;
         self.check_members(&ids, force).await?;
         self.check_caught_up(&learners).await?;
-        let weighed = match slot {
+        let split_slot = match slot {
             Some(slot) => slot,
-            None => median_slot(&self.weigh().await?, self.catalog().slots()),
+            None => median_slot(&self.slot_sizes().await?, self.catalog().slots()),
         };
         self.compare_digests(&learners).await?;
         self.check_members(&ids, force).await?;
         self.check_caught_up(&learners).await?;
         // The digests have gone through the log, so the catalog is that of this term.
         self.check_sole_owner().await?;
-        check_catalog(&self.catalog(), Some(weighed))?;
-        if self.group().standing().term != term {
+        check_catalog(&self.catalog(), Some(split_slot))?;
+        if self.group().status().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
         }
         let epoch = self.next_epoch()?;
         self.rpc().leaving.replace(ids.clone());
-        self.rpc().sequencer.refuse_foreign_of(&ids);
-        let split = self.group().split(&ids, weighed, epoch).await;
+        self.rpc().sequencer.reject_forwarded_from(&ids);
+        let split = self.group().split(&ids, split_slot, epoch).await;
         self.rpc().leaving.take();
         split?;
         if let Some(epoch) = epoch {
-            let group = weighed;
+            let group = split_slot;
             self.await_decision(Handover { group, epoch }).await?;
         }
         let addresses: Vec<&str> = learners.iter().map(|one| &one.address[..]).collect();
         tracing::info!(
-            "split: slots from {weighed} on belong to the new group of {}",
+            "split: slots from {split_slot} on belong to the new group of {}",
             addresses.join(", ")
         );
-        self.await_leader(weighed).await;
+        self.await_leader(split_slot).await;
         self.store_map_if_changed();
         self.wait_until(GOSSIP_MS, || self.is_map_stored()).await;
         Ok(())
@@ -105,13 +105,13 @@ impl Groups {
                 "this group has used up its epochs: restore a backup into a new cluster",
             );
         }
-        Ok((catalog.version() >= version::THIRD && !self.is_forming()).then_some(last + 1))
+        Ok((catalog.version() >= version::THIRD && !self.is_bootstrapping()).then_some(last + 1))
     }
 
     /// After a forced recovery, some of this group's slots may belong to a split that its log has lost. A new group
     /// there would supersede their owner, which would drop its keys.
     async fn check_sole_owner(&self) -> Result<(), ChangeError> {
-        let doubt = || {
+        let conflict = || {
             let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
             let slots = catalog.slots();
             let mut others = map
@@ -120,7 +120,7 @@ impl Groups {
                 .filter(|id| *id != slots.start);
             others.find_map(|id| match slots.contains(id) {
                 true => Some(format!("group {id} has the slots from {id} on")),
-                false => (catalog.generation() > 0 && !map.has_led(id)).then(|| {
+                false => (catalog.generation() > 0 && !map.has_had_leader(id)).then(|| {
                     format!(
                         "group {id} has not answered, and may know of a split that a forced recovery has lost: \
                          bring it back or restore it first"
@@ -129,23 +129,23 @@ impl Groups {
             })
         };
         // A leader that has just started needs a round of gossip.
-        self.wait_until(GOSSIP_MS, || doubt().is_none()).await;
-        doubt().map_or(Ok(()), late)
+        self.wait_until(GOSSIP_MS, || conflict().is_none()).await;
+        conflict().map_or(Ok(()), try_again)
     }
 
     async fn check_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {
         let lagging = || {
-            let (copies, last) = (self.group().copies()?, self.group().last_index());
+            let (members, last) = (self.group().progress()?, self.group().last_index());
             learners.iter().find_map(|learner| {
-                let copy = copies.iter().find(|copy| copy.id == learner.id);
-                let matched = copy.and_then(|copy| copy.matched_index);
+                let member = members.iter().find(|member| member.id == learner.id);
+                let matched = member.and_then(|member| member.matched_index);
                 let is_near = matched.is_some_and(|index| index + CAUGHT_UP_ENTRIES_MAX >= last);
                 (!is_near).then(|| (&learner.address, matched.unwrap_or(0), last))
             })
         };
         self.wait_until(SPLIT_WAIT_MS, || lagging().is_none()).await;
         match lagging() {
-            Some((address, index, last)) => late(format!(
+            Some((address, index, last)) => try_again(format!(
                 "{address} has not caught up: it has entry {index} of {last}"
             )),
             None => Ok(()),
@@ -153,14 +153,14 @@ impl Groups {
     }
 
     /// The bytes of each slot.
-    async fn weigh(&self) -> Result<Vec<u64>, ChangeError> {
+    async fn slot_sizes(&self) -> Result<Vec<u64>, ChangeError> {
         let (mut weights, mut walk) = (vec![0; SLOTS], Walk::new());
         while let Some(slice) = walk.slice() {
             let Reply::Array(shares) = self
                 .run(WEIGH, &[slice.code().to_string().as_bytes()])
                 .await?
             else {
-                return late("cannot weigh the slots");
+                return try_again("cannot weigh the slots");
             };
             let mut keys = 0;
             for share in shares {
@@ -178,7 +178,7 @@ impl Groups {
 
     /// Compares the digests of the whole keyspace with each learner's, slice by slice through the log.
     async fn compare_digests(&self, learners: &[Member]) -> Result<(), ChangeError> {
-        let (rpc, mut walk, mut points) = (self.rpc(), Walk::new(), Vec::new());
+        let (rpc, mut walk, mut samples) = (self.rpc(), Walk::new(), Vec::new());
         if let Some(mismatch) = rpc.digests.view().mismatch {
             return invalid(format!(
                 "the replicas of this group have diverged {mismatch}"
@@ -186,48 +186,52 @@ impl Groups {
         }
         while let Some(slice) = walk.slice() {
             let index = rpc.sequencer.position().index;
-            rpc.sequencer.ask_digest(slice);
-            let taken = || rpc.digests.point_after(index, slice);
-            self.wait_until(SPLIT_WAIT_MS, || taken().is_some() || !self.leads())
+            rpc.sequencer.request_digest(slice);
+            let find_sample = || rpc.digests.sample_after(index, slice);
+            self.wait_until(SPLIT_WAIT_MS, || find_sample().is_some() || !self.leads())
                 .await;
-            let point = taken().ok_or(Unavailable::Busy("the log makes no progress"))?;
-            walk.advance(point.digest.entries());
-            points.push(point);
-            if points.len() == DIGESTS_KEPT / 4 || walk.slice().is_none() {
+            let sample = find_sample().ok_or(Unavailable::Busy("the log makes no progress"))?;
+            walk.advance(sample.digest.entries());
+            samples.push(sample);
+            if samples.len() == DIGESTS_RETAINED / 4 || walk.slice().is_none() {
                 let compared =
-                    join_all(learners.iter().map(|one| self.compare_with(one, &points))).await;
+                    join_all(learners.iter().map(|one| self.compare_with(one, &samples))).await;
                 compared.into_iter().collect::<Result<(), _>>()?;
-                points.clear();
+                samples.clear();
             }
         }
         Ok(())
     }
 
-    async fn compare_with(&self, learner: &Member, points: &[Point]) -> Result<(), ChangeError> {
+    async fn compare_with(
+        &self,
+        learner: &Member,
+        samples: &[DigestSample],
+    ) -> Result<(), ChangeError> {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         let address = &learner.address;
         while Instant::now() < deadline && !self.has_stopped() {
-            let theirs = self
+            let remote = self
                 .rpc()
                 .digests_of(&address_of(learner))
                 .await
                 .unwrap_or_default();
-            let find = |point: &Point| theirs.iter().find(|one| one.index == point.index);
-            if let Some(point) = points
+            let find = |sample: &DigestSample| remote.iter().find(|one| one.index == sample.index);
+            if let Some(sample) = samples
                 .iter()
-                .find(|point| find(point).is_some_and(|one| one != *point))
+                .find(|sample| find(sample).is_some_and(|one| one != *sample))
             {
                 return invalid(format!(
                     "the digest of {address} differs from the leader's at index {}",
-                    point.index
+                    sample.index
                 ));
             }
-            if points.iter().all(|point| find(point).is_some()) {
+            if samples.iter().all(|sample| find(sample).is_some()) {
                 return Ok(());
             }
-            rt::sleep(ASK_AGAIN).await;
+            rt::sleep(POLL_INTERVAL).await;
         }
-        late(format!(
+        try_again(format!(
             "{address} has not caught up: its digests are missing"
         ))
     }
@@ -236,7 +240,7 @@ impl Groups {
     async fn await_leader(self: &Rc<Self>, id: u16) {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         while self.leader_of(id).is_none() && Instant::now() < deadline && !self.has_stopped() {
-            rt::sleep(ASK_AGAIN).await;
+            rt::sleep(POLL_INTERVAL).await;
             self.poll(id, false).await;
         }
     }
@@ -244,7 +248,7 @@ impl Groups {
 
 fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError> {
     let slots = catalog.slots();
-    if catalog.follows() {
+    if catalog.has_active_source() {
         return invalid(
             "the cluster replicates from another server: end that with REPLICAOF NO ONE",
         );
@@ -255,7 +259,7 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
     if slots.count() < 2 {
         return invalid("this group has a single slot");
     }
-    if slot.is_some_and(|slot| catalog.releasing(slot).is_none()) {
+    if slot.is_some_and(|slot| catalog.release_change(slot).is_none()) {
         return invalid(format!(
             "SLOT must be from {} to {} in this group",
             slots.start + 1,
@@ -263,10 +267,10 @@ fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError
         ));
     }
     if catalog.undecided().is_some() {
-        return late("another split is in progress");
+        return try_again("another split is in progress");
     }
     match catalog.has_unowned_keys() {
-        true => late("the keys of the previous split are still being dropped"),
+        true => try_again("the keys of the previous split are still being dropped"),
         false => Ok(()),
     }
 }

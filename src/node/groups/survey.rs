@@ -13,18 +13,18 @@ use futures::future::{LocalBoxFuture, join_all, ready};
 
 use crate::address::NodeAddress;
 use crate::catalog::Change;
-use crate::limits::{BATCH_PATIENCE_MS, GOSSIP_MS, SURVEY_LISTEN_MS, SURVEY_MS_MAX};
+use crate::limits::{BATCH_TIMEOUT_MS, GOSSIP_MS, SURVEY_LISTEN_MS, SURVEY_MS_MAX};
 use crate::node::cluster::group_map::GroupMap;
+use crate::node::cluster::probe::{HelloResponse, hello};
 use crate::node::cluster::rpc;
-use crate::node::cluster::survey::{Introduction, hello};
 use crate::node::cluster::view::MemberView;
 use crate::raft::{PeerHandler, Transport};
 use crate::rt::{self, net};
 
-use super::caller::Caller;
+use super::caller::GossipCaller;
 use super::{GROUPS, SHARED_CATALOG, request};
 
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What is known of a cluster.
 pub struct Survey {
@@ -32,7 +32,7 @@ pub struct Survey {
     /// `None` until a node of a partitioned cluster has told it.
     pub cluster_id: Option<u64>,
     /// The nodes that have answered in the last round, of whichever cluster.
-    answered: BTreeMap<NodeAddress, Introduction>,
+    responders: BTreeMap<NodeAddress, HelloResponse>,
 }
 
 /// Notes the nodes that ask for reports.
@@ -43,7 +43,7 @@ impl PeerHandler for Listener {
     fn call(&self, _from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         self.0
             .borrow_mut()
-            .extend(Caller::of(&request).map(|caller| caller.address));
+            .extend(GossipCaller::from_request(&request).map(|caller| caller.address));
         Box::pin(ready(Err("this node is being recovered".into())))
     }
 }
@@ -54,7 +54,7 @@ impl Survey {
         Survey {
             map,
             cluster_id,
-            answered: BTreeMap::new(),
+            responders: BTreeMap::new(),
         }
     }
 
@@ -62,17 +62,17 @@ impl Survey {
     pub async fn run(
         &mut self,
         transport: &Transport,
-        own: &NodeAddress,
+        local: &NodeAddress,
         group: u16,
         contacts: BTreeSet<NodeAddress>,
     ) {
-        let (listener, begun) = (Rc::new(Listener(contacts.into())), Instant::now());
+        let (listener, started) = (Rc::new(Listener(contacts.into())), Instant::now());
         transport.serve_calls(listener.clone());
-        let mut asked = BTreeSet::new();
+        let mut queried = BTreeSet::new();
         loop {
             let mut known = listener.0.borrow().clone();
             known.extend(self.map.members().map(|(_, one)| one.address.clone()));
-            known.remove(own);
+            known.remove(local);
             let is_complete = self
                 .map
                 .ids()
@@ -82,54 +82,54 @@ impl Survey {
             } else {
                 SURVEY_MS_MAX
             };
-            if known.is_subset(&asked) && begun.elapsed() > Duration::from_millis(until_ms) {
+            if known.is_subset(&queried) && started.elapsed() > Duration::from_millis(until_ms) {
                 return;
             }
-            self.ask(transport, &known).await;
-            asked.extend(known);
-            rt::sleep(ASK_AGAIN).await;
+            self.query_round(transport, &known).await;
+            queried.extend(known);
+            rt::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn ask(&mut self, transport: &Transport, nodes: &BTreeSet<NodeAddress>) {
-        let ask = async |address: &NodeAddress| {
-            let told = hello(transport, address).await.ok()?;
-            let mut question = request(GROUPS, told.cluster_id);
-            question.put_u8(true.into());
-            let answer = transport.call(address, question.freeze()).await.ok()?;
-            Some((address.clone(), told, answer))
+    async fn query_round(&mut self, transport: &Transport, nodes: &BTreeSet<NodeAddress>) {
+        let probe = async |address: &NodeAddress| {
+            let identity = hello(transport, address).await.ok()?;
+            let mut query = request(GROUPS, identity.cluster_id);
+            query.put_u8(true.into());
+            let response = transport.call(address, query.freeze()).await.ok()?;
+            Some((address.clone(), identity, response))
         };
         let timeout = Duration::from_millis(GOSSIP_MS);
-        let answers = join_all(
+        let responses = join_all(
             nodes
                 .iter()
-                .map(|address| net::within(timeout, ask(address))),
+                .map(|address| net::with_timeout(timeout, probe(address))),
         )
         .await;
-        self.answered.clear();
-        for (address, told, answer) in answers.into_iter().flatten().flatten() {
-            let reports = rpc::done(&answer).filter(|reports| reports.len() > 1);
+        self.responders.clear();
+        for (address, identity, response) in responses.into_iter().flatten().flatten() {
+            let reports = rpc::parse_ok(&response).filter(|reports| reports.len() > 1);
             if let Some(reports) = reports
-                && *self.cluster_id.get_or_insert(told.cluster_id) == told.cluster_id
+                && *self.cluster_id.get_or_insert(identity.cluster_id) == identity.cluster_id
             {
                 self.map.merge_encoded(reports);
             }
-            self.answered.insert(address, told);
+            self.responders.insert(address, identity);
         }
     }
 
     /// Whether any node has answered at this address.
-    pub fn has_answered(&self, address: &str) -> bool {
+    pub fn has_responded(&self, address: &str) -> bool {
         address
             .parse()
-            .is_ok_and(|address| self.answered.contains_key(&address))
+            .is_ok_and(|address| self.responders.contains_key(&address))
     }
 
     /// Whether this member has answered itself.
     pub fn is_running(&self, member: &MemberView) -> bool {
-        self.answered
+        self.responders
             .get(&member.address)
-            .is_some_and(|told| told.node_id == member.id)
+            .is_some_and(|identity| identity.node_id == member.id)
     }
 
     /// The leader of a group, if it has answered.
@@ -138,29 +138,30 @@ impl Survey {
     }
 
     /// The newest version that all nodes of the cluster which have answered speak.
-    pub fn spoken(&self) -> Option<u16> {
+    pub fn common_version(&self) -> Option<u16> {
         let members = self
-            .answered
+            .responders
             .values()
-            .filter(|told| Some(told.cluster_id) == self.cluster_id);
-        members.map(|told| told.speaks).min()
+            .filter(|identity| Some(identity.cluster_id) == self.cluster_id);
+        members.map(|identity| identity.supported_version).min()
     }
 
     /// The newest copy of the shared catalog that a leader has; the first group's, if that has one.
     pub async fn shared_catalog(&self, transport: &Transport) -> Option<Bytes> {
-        let led = self
+        let with_leader = self
             .map
             .ids()
             .filter_map(|id| Some((self.map.report(id)?, self.leader(id)?)));
-        let (_, leader) = led.max_by_key(|(group, _)| (group.slots.start == 0, group.revision))?;
+        let (_, leader) =
+            with_leader.max_by_key(|(group, _)| (group.slots.start == 0, group.revision))?;
         let call = transport.call(
             &leader.address,
             request(SHARED_CATALOG, self.cluster_id?).freeze(),
         );
-        let answer = net::within(Duration::from_millis(BATCH_PATIENCE_MS), call)
+        let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
             .await?
             .ok()?;
-        let copy = answer.slice_ref(rpc::done(&answer)?);
+        let copy = response.slice_ref(rpc::parse_ok(&response)?);
         Change::from_bytes(&copy).is_ok().then_some(copy)
     }
 }

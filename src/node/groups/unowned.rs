@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::catalog::version;
-use crate::command::partition::{ALLOW_DROP, DROP, DROPPED};
+use crate::command::group_split::{ALLOW_DROP, DROP, DROPPED};
 use crate::error::Unavailable;
 use crate::limits::{DROP_POLL_MS, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::rpc;
@@ -20,7 +20,7 @@ use crate::rt::{self, net};
 use crate::slot::SlotRange;
 
 use super::walk::Walk;
-use super::{CLEAN_SLOTS, Groups, done};
+use super::{CLEAN_SLOTS, Groups, ok_response};
 
 const POLL: Duration = Duration::from_millis(DROP_POLL_MS);
 
@@ -32,15 +32,15 @@ impl Groups {
     /// Drops the keys outside this group's slots, which end at `end`. No key is dropped before the first call.
     pub(super) async fn drop_unowned(&self, end: u16) -> Result<(), ChangeError> {
         // The commands name `end`, and do nothing after a later split: a new leader's catalog may be outdated.
-        let (term, named) = (self.group().standing().term, end.to_string());
+        let (term, end_arg) = (self.group().status().term, end.to_string());
         if self.catalog().version() >= version::THIRD {
-            self.run(ALLOW_DROP, &[named.as_bytes()]).await?;
+            self.run(ALLOW_DROP, &[end_arg.as_bytes()]).await?;
             let start = self.catalog().slots().start;
             self.await_clean(SlotRange { start, end }, term).await?;
         } else {
-            self.drop_through_log(&named, term).await?;
+            self.drop_through_log(&end_arg, term).await?;
         }
-        self.run(DROPPED, &[named.as_bytes()]).await?;
+        self.run(DROPPED, &[end_arg.as_bytes()]).await?;
         let has_arrived = || !self.catalog.borrow().has_unowned_keys();
         self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
         tracing::info!(
@@ -53,15 +53,15 @@ impl Groups {
     /// Waits until this node has no keys outside `slots`. The other members then get as long again, or
     /// [`SPLIT_WAIT_MS`] if that is more.
     async fn await_clean(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         while self.usage.borrow().clean_slots() != Some(slots) {
             self.check_term(term)?;
             if self.has_stopped() || self.catalog().slots() != slots {
-                return Err(ChangeError::Late("the drop was interrupted".into()));
+                return Err(ChangeError::Timeout("the drop was interrupted".into()));
             }
             rt::sleep(POLL).await;
         }
-        let deadline = Instant::now() + begun.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
+        let deadline = Instant::now() + started.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
         while Instant::now() < deadline && self.is_member_dropping(slots).await {
             self.check_term(term)?;
             rt::sleep(POLL).await;
@@ -75,9 +75,9 @@ impl Groups {
         let is_dropping = async |one: &MemberState| {
             let (address, request) = (address_of(&one.member), self.request(CLEAN_SLOTS));
             let call = self.rpc().transport.call(&address, request.freeze());
-            let answer = net::within(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
-            let answer = answer.and_then(Result::ok);
-            let clean = answer.as_deref().and_then(rpc::done);
+            let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+            let response = response.and_then(Result::ok);
+            let clean = response.as_deref().and_then(rpc::parse_ok);
             clean.is_some_and(|clean| clean != encode(slots))
         };
         let others = state.members.iter().filter(|one| {
@@ -88,7 +88,7 @@ impl Groups {
 
     pub(super) fn serve_clean_slots(&self) -> Bytes {
         let slots = self.usage.borrow().clean_slots();
-        done(&slots.map(encode).unwrap_or_default())
+        ok_response(&slots.map(encode).unwrap_or_default())
     }
 
     /// At cluster version 2: one log entry for each slice of the keyspace.
@@ -99,14 +99,14 @@ impl Groups {
             let slice = slice.code().to_string();
             match self.run(DROP, &[end.as_bytes(), slice.as_bytes()]).await? {
                 Reply::Int(keys) => walk.advance(keys as u64),
-                _ => return Err(ChangeError::Late("unexpected reply".into())),
+                _ => return Err(ChangeError::Timeout("unexpected reply".into())),
             }
         }
         Ok(())
     }
 
     fn check_term(&self, term: u64) -> Result<(), ChangeError> {
-        match self.leads() && self.group().standing().term == term {
+        match self.leads() && self.group().status().term == term {
             true => Ok(()),
             false => Err(Unavailable::NoLeader.into()),
         }

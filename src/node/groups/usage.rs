@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::clock;
-use crate::limits::{USE_NAMES_MAX, USE_RECENT_MS};
+use crate::limits::{INCOMPATIBLE_NAMES_MAX, INCOMPATIBLE_USE_WINDOW_MS};
 use crate::metrics::Fields;
 use crate::slot::SlotRange;
 use crate::sync::Mutex;
@@ -30,14 +30,14 @@ const USES: [(Use, &str); 3] = [
 
 /// The sums of a node. Each core adds to them about ten times a second.
 #[derive(Clone, Default)]
-pub struct Usage(Arc<Mutex<Sums>>);
+pub struct Usage(Arc<Mutex<Totals>>);
 
 #[derive(Default)]
-struct Sums {
+struct Totals {
     cores: Vec<CoreState>,
     /// By shard: its slots, if it has no keys outside them.
     clean_slots: BTreeMap<usize, Option<SlotRange>>,
-    tallies: [Tally; USES.len()],
+    counters: [UseCounter; USES.len()],
 }
 
 /// A core as of its last report.
@@ -52,21 +52,21 @@ struct CoreState {
 }
 
 #[derive(Default)]
-struct Tally {
+struct UseCounter {
     calls: u64,
     /// Names with the time of their last use on the steady clock, the latest first.
     names: Vec<(&'static str, u64)>,
 }
 
-impl Tally {
-    fn note_name(&mut self, name: &'static str) {
+impl UseCounter {
+    fn record_name(&mut self, name: &'static str) {
         self.names.retain(|(known, _)| *known != name);
-        self.names.insert(0, (name, clock::steady_ms()));
-        self.names.truncate(USE_NAMES_MAX);
+        self.names.insert(0, (name, clock::monotonic_ms()));
+        self.names.truncate(INCOMPATIBLE_NAMES_MAX);
     }
 }
 
-impl Sums {
+impl Totals {
     fn core(&mut self, core: usize) -> &mut CoreState {
         let count = self.cores.len().max(core + 1);
         self.cores.resize(count, CoreState::default());
@@ -77,7 +77,10 @@ impl Sums {
     fn ages_ms(&self, kind: Use) -> Vec<(&'static str, u64)> {
         let cores = self.cores.iter().filter(|_| matches!(kind, Use::PerGroup));
         let ongoing = cores.flat_map(|core| &core.ongoing).map(|name| (*name, 0));
-        let (past, now_ms) = (self.tallies[kind as usize].names.iter(), clock::steady_ms());
+        let (past, now_ms) = (
+            self.counters[kind as usize].names.iter(),
+            clock::monotonic_ms(),
+        );
         let past = past.map(|(name, at_ms)| (*name, now_ms.saturating_sub(*at_ms)));
         let mut ages: Vec<(&str, u64)> = Vec::new();
         for (name, age_ms) in ongoing.chain(past) {
@@ -96,19 +99,19 @@ pub struct CoreUses([(u64, Vec<&'static str>); USES.len()]);
 impl CoreUses {
     /// Counts a use. The first one of a command in an interval is reported at once.
     #[inline]
-    pub fn note(&mut self, kind: Use, name: &'static str, usage: &Usage) {
+    pub fn record(&mut self, kind: Use, name: &'static str, usage: &Usage) {
         let (count, names) = &mut self.0[kind as usize];
         *count += 1;
         if !names.iter().any(|known| std::ptr::eq(*known, name)) {
             names.push(name);
-            usage.note_name(kind, name);
+            usage.record_name(kind, name);
         }
     }
 
     pub fn report(&mut self, usage: &Usage) {
         for (index, uses) in self.0.iter_mut().enumerate() {
             if uses.0 > 0 {
-                usage.0.lock().tallies[index].calls += std::mem::take(uses).0;
+                usage.0.lock().counters[index].calls += std::mem::take(uses).0;
             }
         }
     }
@@ -116,27 +119,27 @@ impl CoreUses {
 
 impl Usage {
     pub fn set_size(&self, core: usize, keys: u64, bytes: u64) {
-        let mut sums = self.0.lock();
-        let state = sums.core(core);
+        let mut totals = self.0.lock();
+        let state = totals.core(core);
         (state.keys, state.bytes) = (keys, bytes);
     }
 
     /// Keys and bytes of all shards.
     pub fn size(&self) -> (u64, u64) {
-        let sums = self.0.lock();
-        let cores = sums.cores.iter();
+        let totals = self.0.lock();
+        let cores = totals.cores.iter();
         cores.fold((0, 0), |sum, core| (sum.0 + core.keys, sum.1 + core.bytes))
     }
 
     /// Takes a core's ongoing uses, and whether it forwards. A use that has ended is recent from now on.
     pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, forwards: bool) {
-        let mut sums = self.0.lock();
-        let state = sums.core(core);
+        let mut totals = self.0.lock();
+        let state = totals.core(core);
         let mut ended = std::mem::replace(&mut state.ongoing, ongoing);
         ended.retain(|name| !state.ongoing.contains(name));
         state.forwards = forwards;
         for name in ended {
-            sums.tallies[Use::PerGroup as usize].note_name(name);
+            totals.counters[Use::PerGroup as usize].record_name(name);
         }
     }
 
@@ -146,46 +149,46 @@ impl Usage {
 
     /// The slots that all shards serve, if none has keys outside them.
     pub fn clean_slots(&self) -> Option<SlotRange> {
-        let sums = self.0.lock();
-        let mut shards = sums.clean_slots.values();
+        let totals = self.0.lock();
+        let mut shards = totals.clean_slots.values();
         let first = *shards.next()?;
         first.filter(|_| shards.all(|slots| *slots == first))
     }
 
     #[cold]
-    fn note_name(&self, kind: Use, name: &'static str) {
-        self.0.lock().tallies[kind as usize].note_name(name);
+    fn record_name(&self, kind: Use, name: &'static str) {
+        self.0.lock().counters[kind as usize].record_name(name);
     }
 
     /// `CONFIG RESETSTAT`. Ongoing uses stay.
     pub fn reset(&self) {
-        self.0.lock().tallies = Default::default();
+        self.0.lock().counters = Default::default();
     }
 
     /// The uses of a kind that speak against a split. A cluster client reads the slot map once and may live for
     /// months, so that never expires; it is harmless unless this node forwards.
     pub fn at_risk(&self, kind: Use) -> Vec<&'static str> {
-        let sums = self.0.lock();
+        let totals = self.0.lock();
         let counts = |age_ms: u64| match kind {
-            Use::SlotMap => sums.cores.iter().any(|core| core.forwards),
-            Use::CrossSlot | Use::PerGroup => age_ms < USE_RECENT_MS,
+            Use::SlotMap => totals.cores.iter().any(|core| core.forwards),
+            Use::CrossSlot | Use::PerGroup => age_ms < INCOMPATIBLE_USE_WINDOW_MS,
         };
-        let ages = sums.ages_ms(kind).into_iter();
+        let ages = totals.ages_ms(kind).into_iter();
         ages.filter_map(|(name, age_ms)| counts(age_ms).then_some(name))
             .collect()
     }
 
     /// Its fields of `INFO cluster`.
     pub fn fields(&self) -> Fields {
-        let (sums, mut fields) = (self.0.lock(), Fields::new());
+        let (totals, mut fields) = (self.0.lock(), Fields::new());
         for (kind, prefix) in USES {
-            let ages = sums.ages_ms(kind);
+            let ages = totals.ages_ms(kind);
             let names: Vec<&str> = ages.iter().map(|(name, _)| *name).collect();
             let idle_s = ages
                 .first()
                 .map_or(-1, |(_, age_ms)| (age_ms / 1000) as i64);
             let values = [
-                ("calls", sums.tallies[kind as usize].calls.to_string()),
+                ("calls", totals.counters[kind as usize].calls.to_string()),
                 ("commands", names.join(",")),
                 ("last_seconds_ago", idle_s.to_string()),
             ];

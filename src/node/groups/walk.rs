@@ -4,18 +4,18 @@ use crate::keyspace::OrderSlice;
 use crate::limits::WALK_KEYS_MAX;
 
 /// The first slice is one of 2^this: small with any number of keys.
-const CUTS_FIRST: u8 = 20;
+const PREFIX_BITS_INITIAL: u8 = 20;
 
 pub(super) struct Walk {
     next: Option<OrderSlice>,
-    cuts: u8,
+    prefix_bits: u8,
 }
 
 impl Walk {
     pub fn new() -> Walk {
         Walk {
-            next: Some(OrderSlice::beginning_at(0, CUTS_FIRST)),
-            cuts: CUTS_FIRST,
+            next: Some(OrderSlice::starting_at(0, PREFIX_BITS_INITIAL)),
+            prefix_bits: PREFIX_BITS_INITIAL,
         }
     }
 
@@ -27,14 +27,14 @@ impl Walk {
     /// That slice had so many keys.
     pub fn advance(&mut self, keys: u64) {
         if keys > WALK_KEYS_MAX {
-            self.cuts += 1;
+            self.prefix_bits += 1;
         } else if keys < WALK_KEYS_MAX / 2 {
-            self.cuts = self.cuts.saturating_sub(1);
+            self.prefix_bits = self.prefix_bits.saturating_sub(1);
         }
         let start = self.next.and_then(OrderSlice::end);
-        self.next = start.map(|start| OrderSlice::beginning_at(start, self.cuts));
+        self.next = start.map(|start| OrderSlice::starting_at(start, self.prefix_bits));
         // A slice is smaller than asked for unless its start is aligned.
-        self.cuts = self.next.map_or(0, |slice| (slice.code() >> 32) as u8);
+        self.prefix_bits = self.next.map_or(0, |slice| (slice.code() >> 32) as u8);
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
         for (keys, steps_max) in [(0u64, 25), (10_000_000, 10_000)] {
             let (mut walk, mut next, mut steps) = (Walk::new(), 0u128, 0);
             while let Some(slice) = walk.slice() {
-                let (first, last) = slice.places();
+                let (first, last) = slice.bounds();
                 assert_eq!(u128::from(first), next);
                 next = u128::from(last) + 1;
                 let share = ((u128::from(keys) * (next - u128::from(first))) >> 64) as u64;

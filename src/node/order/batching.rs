@@ -14,11 +14,11 @@ use crate::limits::{
     DELIVERIES_WAITING_MAX, ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX, ENTRY_BYTES_SOFT,
     ENTRY_PARTS_MAX,
 };
-use crate::node::raft_status::{Authority, Proposer};
+use crate::node::raft_status::{Proposer, RaftRole};
 
-use super::entry::{self, BatchName, EntryWriter, HEAD_BYTES};
-use super::forward::{Foreign, ForeignAnswer};
-use super::queue::{Run, Taker, Way};
+use super::entry::{self, BatchId, EntryWriter, HEAD_BYTES};
+use super::forward::{ForwardResponder, ForwardedBatch};
+use super::queue::{BatchRun, BatchState, RunTarget};
 use super::sequencer::{Proposal, Sequencer, State};
 
 /// How soon to check again whether the group has appended the previous entry.
@@ -26,7 +26,7 @@ const APPEND_POLL: Duration = Duration::from_micros(100);
 
 impl Sequencer {
     /// How long the next entry waits for more commands, at most.
-    pub fn collects_for(&self) -> Option<Duration> {
+    pub fn commit_delay(&self) -> Option<Duration> {
         let until = self.state.borrow().collects_until?;
         Some(until.saturating_duration_since(Instant::now()))
     }
@@ -36,34 +36,34 @@ impl State {
     /// Makes entries and hands them to the group, as far as they may be in flight. Answers whether it
     /// took any.
     pub fn propose(&mut self, group: &impl Proposer) -> bool {
-        if self.turned_ms < self.send_after_ms {
+        if self.polled_ms < self.send_after_ms {
             // While leadership is handed over, say. Looked at again with the next tick at the latest.
             return false;
         }
-        if self.collects() {
+        if self.should_delay() {
             return false;
         }
         let mut proposed = false;
         while self.outgoing.len() < DELIVERIES_WAITING_MAX && self.may_propose(group) {
             let tag = self.next_tag;
-            let Some((payload, sync, foreign)) = self.form_entry(tag) else {
+            let Some((payload, sync, forwarded)) = self.build_entry(tag) else {
                 break;
             };
             self.next_tag += 1;
-            self.write_ended = false;
+            self.is_write_done = false;
             if self.pipelines_at().is_some() {
                 self.proposed_after = group.last_index();
             }
             self.group_commit.proposed(tag, sync, Instant::now());
             self.proposals.push_back(Proposal {
                 tag,
-                term: self.standing.term,
-                foreign,
+                term: self.raft_status.term,
+                responders: forwarded,
             });
-            match group.propose(self.standing.term, tag, payload, sync) {
+            match group.propose(self.raft_status.term, tag, payload, sync) {
                 Ok(()) => proposed = true,
-                Err(why) => {
-                    self.failed(tag, &why);
+                Err(reason) => {
+                    self.failed(tag, &reason);
                     break;
                 }
             }
@@ -74,7 +74,7 @@ impl State {
     /// Whether another entry may be in flight now. If it may later, `collects_until` says when.
     fn may_propose(&mut self, group: &impl Proposer) -> bool {
         let Some(at) = self.pipelines_at() else {
-            return self.proposals.len() < ENTRIES_IN_FLIGHT + self.write_ended as usize;
+            return self.proposals.len() < ENTRIES_IN_FLIGHT + self.is_write_done as usize;
         };
         // Twice the usual number: a late commit must not hold up the next entries.
         if self.proposals.len() >= 2 * ENTRIES_PIPELINED_MAX {
@@ -98,19 +98,19 @@ impl State {
     fn pipelines_at(&self) -> Option<Instant> {
         self.group_commit
             .pipelines_at()
-            .filter(|_| self.pipelines && self.standing.authority != Authority::Alone)
+            .filter(|_| self.pipelines && self.raft_status.role != RaftRole::Standalone)
     }
 
     /// Whether the next entry has waited long enough for more commands.
-    pub fn has_collected(&self) -> bool {
+    pub fn is_commit_delay_over(&self) -> bool {
         self.collects_until
             .is_some_and(|until| until <= Instant::now())
     }
 
     /// Whether the next entry waits for more commands.
-    fn collects(&mut self) -> bool {
-        let commands = match self.standing.authority {
-            Authority::Alone => 0,
+    fn should_delay(&mut self) -> bool {
+        let commands = match self.raft_status.role {
+            RaftRole::Standalone => 0,
             _ if self.pipelines_at().is_some() => 0,
             _ => self.commands_waiting(),
         };
@@ -121,106 +121,107 @@ impl State {
     }
 
     /// Makes an entry of batches that wait, up to the soft limit; `None` where none may be sent.
-    pub fn form_entry(&mut self, tag: u64) -> Option<(Bytes, bool, Vec<Rc<ForeignAnswer>>)> {
+    pub fn build_entry(&mut self, tag: u64) -> Option<(Bytes, bool, Vec<Rc<ForwardResponder>>)> {
         let now_ms = clock::now_ms();
         let seed = self.rng.number();
         let node = self.node;
-        let run = self.own_run();
+        let run = self.local_run();
         let waiting: usize = self
-            .foreign
+            .forwarded
             .iter()
-            .map(|foreign| foreign.commands.len())
+            .map(|forwarded| forwarded.commands.len())
             .sum();
-        let removals = self
-            .room
-            .make(run.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
-        let is_single = run.batches == 1 && self.foreign.is_empty();
-        if is_single && self.digest_due.is_none() && removals.is_empty() {
+        let evictions = self
+            .eviction
+            .take_evictions(run.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
+        let is_single = run.batches == 1 && self.forwarded.is_empty();
+        if is_single && self.digest_due.is_none() && evictions.is_empty() {
             // One core's batch: its buffer becomes the entry.
             let batch = self.queue.waiting_in(&run).next()?;
             let number = batch.number;
-            let name = BatchName { node, number };
-            let payload = entry::seal_one(batch.take_commands(), name, now_ms, seed);
+            let id = BatchId { node, number };
+            let payload = entry::seal_one(batch.take_commands(), id, now_ms, seed);
             let commands = HEAD_BYTES..payload.len();
-            batch.sent(payload.clone(), commands, Way::Proposed(tag));
+            batch.mark_sent(payload.clone(), commands, BatchState::Proposed(tag));
             return Some((payload, batch.sync, Vec::new()));
         }
-        let taken = self.take_foreign(&run);
-        let foreign_bytes: usize = taken.iter().map(|foreign| foreign.commands.len()).sum();
-        let fits = taken.is_empty() || foreign_bytes + run.bytes <= ENTRY_BYTES_SOFT;
-        let run = if fits { run } else { Run::default() };
-        self.foreign_first = !self.foreign_first;
+        let taken = self.take_forwarded(&run);
+        let forwarded_bytes: usize = taken.iter().map(|forwarded| forwarded.commands.len()).sum();
+        let fits = taken.is_empty() || forwarded_bytes + run.bytes <= ENTRY_BYTES_SOFT;
+        let run = if fits { run } else { BatchRun::default() };
+        self.forwarded_first = !self.forwarded_first;
         let digest = self.digest_due.take();
         let parts = taken.len() + run.batches;
-        if parts == 0 && digest.is_none() && removals.is_empty() {
+        if parts == 0 && digest.is_none() && evictions.is_empty() {
             return None;
         }
-        let bytes = removals.len() + foreign_bytes + run.bytes;
+        let bytes = evictions.len() + forwarded_bytes + run.bytes;
         let mut writer = EntryWriter::new(bytes, parts + 2);
-        if !removals.is_empty() {
-            writer.push(entry::LEADER, &removals);
+        if !evictions.is_empty() {
+            writer.push(entry::LEADER, &evictions);
         }
-        let (mut sync, mut answers) = (false, Vec::with_capacity(taken.len()));
-        for foreign in taken {
-            writer.push(foreign.name, &foreign.commands);
-            sync |= foreign.sync;
-            answers.push(foreign.answer);
-            self.counts.taken += 1;
+        let (mut sync, mut responders) = (false, Vec::with_capacity(taken.len()));
+        for forwarded in taken {
+            writer.push(forwarded.id, &forwarded.commands);
+            sync |= forwarded.sync;
+            responders.push(forwarded.responder);
+            self.counts.accepted += 1;
         }
         sync |= self.queue.write(&run, node, &mut writer).0;
-        sync |= parts == 0 && self.syncs_internal(self.turned_ms);
+        sync |= parts == 0 && self.syncs_internal(self.polled_ms);
         if let Some(slice) = digest {
-            let name = BatchName {
+            let id = BatchId {
                 node: entry::DIGEST_NODE,
                 number: slice.code(),
             };
-            writer.push(name, &[]);
+            writer.push(id, &[]);
         }
         let payload = writer.seal(now_ms, seed);
-        let before = answers.len() + !removals.is_empty() as usize;
-        self.queue.sent(&run, &payload, before, Way::Proposed(tag));
-        Some((payload, sync, answers))
+        let parts_before = responders.len() + !evictions.is_empty() as usize;
+        self.queue
+            .mark_sent(&run, &payload, parts_before, BatchState::Proposed(tag));
+        Some((payload, sync, responders))
     }
 
     /// Commands that wait for the next entry. Those of another node count as one: it makes a call at
     /// a time.
     pub fn commands_waiting(&self) -> usize {
-        let answers = self.foreign.iter().map(|foreign| &foreign.answer);
-        self.queue.commands_waiting() + calls(answers)
+        let responders = self.forwarded.iter().map(|forwarded| &forwarded.responder);
+        self.queue.commands_waiting() + count_requests(responders)
     }
 
     /// What waits here, as much of it as the next entry may take.
-    fn own_run(&self) -> Run {
+    fn local_run(&self) -> BatchRun {
         if self.is_held() {
-            return Run::default();
+            return BatchRun::default();
         }
-        let share = if self.foreign.is_empty() { 1 } else { 2 };
+        let share = if self.forwarded.is_empty() { 1 } else { 2 };
         let bytes_max = ENTRY_BYTES_SOFT / share;
         self.queue
-            .run(Taker::Group, bytes_max, ENTRY_PARTS_MAX / share)
+            .next_run(RunTarget::Group, bytes_max, ENTRY_PARTS_MAX / share)
     }
 
-    /// Takes what other nodes sent, as much of it as the next entry may take beside `run`, or in
+    /// Takes what other nodes sent, as much of it as the next entry may take beside `next_run`, or in
     /// its stead. Refuses what was sent to the leader of another term, and what stands behind a
     /// batch that failed.
-    fn take_foreign(&mut self, run: &Run) -> Vec<Foreign> {
-        let beside = ENTRY_BYTES_SOFT.saturating_sub(run.bytes);
-        let bytes_max = match self.foreign_first {
-            true => beside.max(ENTRY_BYTES_SOFT / 2),
-            false => beside,
+    fn take_forwarded(&mut self, run: &BatchRun) -> Vec<ForwardedBatch> {
+        let spare_bytes = ENTRY_BYTES_SOFT.saturating_sub(run.bytes);
+        let bytes_max = match self.forwarded_first {
+            true => spare_bytes.max(ENTRY_BYTES_SOFT / 2),
+            false => spare_bytes,
         };
         // One larger batch goes alone.
-        let may_be_large = self.foreign_first || run.batches == 0;
+        let may_be_large = self.forwarded_first || run.batches == 0;
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while let Some(next) = self.foreign.pop_front() {
-            if next.term != self.standing.term || next.answer.has_failed() {
-                next.answer.end(Err(Unavailable::NoLeader));
+        while let Some(next) = self.forwarded.pop_front() {
+            if next.term != self.raft_status.term || next.responder.has_failed() {
+                next.responder.complete(Err(Unavailable::NoLeader));
                 continue;
             }
             bytes += next.commands.len();
             let is_full = bytes > bytes_max || taken.len() + run.batches == ENTRY_PARTS_MAX;
             if is_full && !(taken.is_empty() && may_be_large) {
-                self.foreign.push_front(next);
+                self.forwarded.push_front(next);
                 break;
             }
             taken.push(next);
@@ -230,10 +231,10 @@ impl State {
 }
 
 /// How many calls the batches with these answers belong to. Those of one stand together.
-pub fn calls<'a>(answers: impl Iterator<Item = &'a Rc<ForeignAnswer>>) -> usize {
+pub fn count_requests<'a>(responders: impl Iterator<Item = &'a Rc<ForwardResponder>>) -> usize {
     let mut last = None;
-    answers
+    responders
         .map(Rc::as_ptr)
-        .filter(|answer| last.replace(*answer) != Some(*answer))
+        .filter(|responder| last.replace(*responder) != Some(*responder))
         .count()
 }

@@ -34,24 +34,24 @@ pub const HEAD_BYTES: usize = PREFIX_BYTES + PART_BYTES;
 pub const DIGEST_NODE: u64 = 0;
 
 /// Names the part that makes room, before all others.
-pub const LEADER: BatchName = BatchName {
+pub const LEADER: BatchId = BatchId {
     node: u64::MAX,
     number: 0,
 };
 
 /// What names a batch, in the log and between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchName {
+pub struct BatchId {
     pub node: u64,
     /// Never used twice by a node, restarts included.
     pub number: u64,
 }
 
 /// Makes an entry of one batch in the batch's own buffer, which begins with [`HEAD_BYTES`] of room.
-pub fn seal_one(mut buffer: Vec<u8>, name: BatchName, now_ms: u64, seed: u64) -> Bytes {
+pub fn seal_one(mut buffer: Vec<u8>, id: BatchId, now_ms: u64, seed: u64) -> Bytes {
     let length = buffer.len() - HEAD_BYTES;
     write_prefix(&mut buffer, now_ms, seed, 1);
-    write_part(&mut buffer[PREFIX_BYTES..], name, length);
+    write_part(&mut buffer[PREFIX_BYTES..], id, length);
     Bytes::from(buffer)
 }
 
@@ -69,10 +69,10 @@ impl EntryWriter {
         EntryWriter { payload, parts: 0 }
     }
 
-    pub fn push(&mut self, name: BatchName, commands: &[u8]) {
+    pub fn push(&mut self, id: BatchId, commands: &[u8]) {
         let start = self.payload.len();
         self.payload.resize(start + PART_BYTES, 0);
-        write_part(&mut self.payload[start..], name, commands.len());
+        write_part(&mut self.payload[start..], id, commands.len());
         self.payload.extend_from_slice(commands);
         self.parts += 1;
     }
@@ -90,44 +90,47 @@ fn write_prefix(payload: &mut [u8], now_ms: u64, seed: u64, parts: u16) {
     payload[17..19].copy_from_slice(&parts.to_le_bytes());
 }
 
-fn write_part(head: &mut [u8], name: BatchName, length: usize) {
-    head[..8].copy_from_slice(&name.node.to_le_bytes());
-    head[8..16].copy_from_slice(&name.number.to_le_bytes());
+fn write_part(head: &mut [u8], id: BatchId, length: usize) {
+    head[..8].copy_from_slice(&id.node.to_le_bytes());
+    head[8..16].copy_from_slice(&id.number.to_le_bytes());
     head[16..20].copy_from_slice(&(length as u32).to_le_bytes());
 }
 
 /// Time and seed of an entry.
-pub fn stamps(payload: &[u8]) -> (u64, u64) {
+pub fn time_and_seed(payload: &[u8]) -> (u64, u64) {
     (
-        number(payload, 1).unwrap_or_default(),
-        number(payload, 9).unwrap_or_default(),
+        read_u64(payload, 1).unwrap_or_default(),
+        read_u64(payload, 9).unwrap_or_default(),
     )
 }
 
 /// The batches of an entry with the places of their commands; `None` where the bytes are no entry.
-pub fn parts(payload: &[u8]) -> Option<Vec<(BatchName, Range<usize>)>> {
+pub fn parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
     if *payload.first()? != VERSION && !legacy::raft::is_entry(payload) {
         return None;
     }
     let count = u16::from_le_bytes([*payload.get(17)?, *payload.get(18)?]);
-    let mut at = PREFIX_BYTES;
+    let mut offset = PREFIX_BYTES;
     let mut parts = Vec::with_capacity(usize::from(count));
     for _ in 0..count {
-        let name = BatchName {
-            node: number(payload, at)?,
-            number: number(payload, at + 8)?,
+        let id = BatchId {
+            node: read_u64(payload, offset)?,
+            number: read_u64(payload, offset + 8)?,
         };
-        let length = payload.get(at + 16..at + PART_BYTES)?.try_into().ok()?;
-        let start = at + PART_BYTES;
-        at = start + u32::from_le_bytes(length) as usize;
-        payload.get(start..at)?;
-        parts.push((name, start..at));
+        let length = payload
+            .get(offset + 16..offset + PART_BYTES)?
+            .try_into()
+            .ok()?;
+        let start = offset + PART_BYTES;
+        offset = start + u32::from_le_bytes(length) as usize;
+        payload.get(start..offset)?;
+        parts.push((id, start..offset));
     }
     Some(parts)
 }
 
-fn number(payload: &[u8], at: usize) -> Option<u64> {
-    let bytes = payload.get(at..at + 8)?.try_into().ok()?;
+fn read_u64(payload: &[u8], offset: usize) -> Option<u64> {
+    let bytes = payload.get(offset..offset + 8)?.try_into().ok()?;
     Some(u64::from_le_bytes(bytes))
 }
 
@@ -135,38 +138,38 @@ fn number(payload: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn name(number: u64) -> BatchName {
-        BatchName { node: 7, number }
+    fn batch_id(number: u64) -> BatchId {
+        BatchId { node: 7, number }
     }
 
     #[test]
-    fn what_is_sealed_reads_back() {
+    fn entry_round_trips() {
         for count in [1, 2, 5] {
             let mut writer = EntryWriter::new(10, count);
             for number in 0..count {
-                writer.push(name(number as u64), &vec![number as u8; number]);
+                writer.push(batch_id(number as u64), &vec![number as u8; number]);
             }
             let payload = writer.seal(11, 12);
-            assert_eq!(stamps(&payload), (11, 12));
+            assert_eq!(time_and_seed(&payload), (11, 12));
             let read = parts(&payload).unwrap();
             assert_eq!(read.len(), count);
             for (number, (found, range)) in read.into_iter().enumerate() {
-                assert_eq!(found, name(number as u64));
+                assert_eq!(found, batch_id(number as u64));
                 assert_eq!(payload[range], vec![number as u8; number]);
             }
         }
         let mut buffer = vec![0; HEAD_BYTES];
         buffer.extend_from_slice(b"commands");
-        let payload = seal_one(buffer, name(3), 1, 2);
+        let payload = seal_one(buffer, batch_id(3), 1, 2);
         let read = parts(&payload).unwrap();
-        assert_eq!(read, [(name(3), HEAD_BYTES..HEAD_BYTES + 8)]);
+        assert_eq!(read, [(batch_id(3), HEAD_BYTES..HEAD_BYTES + 8)]);
     }
 
     #[test]
-    fn what_is_cut_is_no_entry() {
+    fn truncated_entry_is_rejected() {
         let mut writer = EntryWriter::new(10, 2);
-        writer.push(name(1), b"one");
-        writer.push(name(2), b"two");
+        writer.push(batch_id(1), b"one");
+        writer.push(batch_id(2), b"two");
         let payload = writer.seal(1, 2);
         for length in 0..payload.len() {
             assert!(parts(&payload[..length]).is_none(), "{length}");

@@ -14,7 +14,7 @@
 use crate::clock;
 use crate::command::{EVICT, mutation};
 use crate::keyspace::{Victim, Victims};
-use crate::limits::{ENTRY_BYTES_SOFT, HOLES_BYTES_MIN, VICTIMS_AGAIN_MS, VICTIMS_KEPT_MS};
+use crate::limits::{DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS};
 use crate::rt::memory;
 use crate::slot::slot_of;
 
@@ -22,17 +22,17 @@ use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;
 
 /// What is kept ready besides what the last entry needed, in bytes that go free.
-const READY_BYTES: u64 = 64 * 1024;
+const RESERVE_BYTES: u64 = 64 * 1024;
 
 /// Of holes, so large a part of the limit does not count: 1 in 16.
-const HOLES_FREE_SHARE: u64 = 16;
+const FRAGMENTATION_IGNORED_DIVISOR: u64 = 16;
 
 /// The largest part of the limit that holes may take: 1 in 4.
-const HOLES_SHARE_MAX: u64 = 4;
+const FRAGMENTATION_CAP_DIVISOR: u64 = 4;
 
 /// One entry makes so large a part of the limit free at most, besides what it brings: 1 in 64. What goes with an
 /// entry is free a little after it was committed, and would be counted twice.
-const STEP_SHARE: u64 = 64;
+const STEP_DIVISOR: u64 = 64;
 
 /// The Raft core's view of memory usage.
 #[derive(Debug, Default)]
@@ -43,15 +43,15 @@ pub struct Eviction {
     /// A policy says which keys may go.
     pub evicts: bool,
     /// What may go, the first one last.
-    ready: Vec<Victim>,
-    ready_bytes: u64,
-    ready_since_ms: u64,
+    candidates: Vec<Victim>,
+    candidate_bytes: u64,
+    candidates_since_ms: u64,
     /// What goes free with entries that are on their way, with their tags.
-    leaving: Vec<(u64, u64)>,
+    in_flight: Vec<(u64, u64)>,
     /// What the last entry with writes brought.
     last_bytes: u64,
     /// Shards that are looking for keys.
-    asked: usize,
+    pending_shards: usize,
     /// None of those that have answered has a key that may go.
     none_left: bool,
     /// The same of all, when they last looked.
@@ -59,28 +59,29 @@ pub struct Eviction {
     /// None of those that have answered has found a key that was not known.
     none_found: bool,
     /// When that was so of all.
-    in_vain_ms: Option<u64>,
+    empty_search_ms: Option<u64>,
 }
 
 impl Eviction {
-    /// Bytes by which memory is over its limit once `coming` have come.
+    /// Bytes by which memory is over its limit once `incoming` have come.
     ///
     /// Where only holes between what is in use make it so, what comes makes room for itself, and as much again:
     /// it may not fit into them. Removals alone would make nothing but more holes.
-    fn missing(&self, coming: u64) -> u64 {
+    fn excess_bytes(&self, incoming: u64) -> u64 {
         let limit = self.limit_bytes;
         if limit == 0 {
             return 0;
         }
-        let leaving: u64 = self.leaving.iter().map(|(_, bytes)| bytes).sum();
-        let needed = self.usage.bytes() + coming;
-        let over = needed.saturating_sub(limit + leaving);
+        let in_flight: u64 = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
+        let needed = self.usage.bytes() + incoming;
+        let over = needed.saturating_sub(limit + in_flight);
         if over > 0 {
-            return over.min(coming + limit / STEP_SHARE);
+            return over.min(incoming + limit / STEP_DIVISOR);
         }
-        let holes = memory::wasted().saturating_sub(HOLES_BYTES_MIN.max(limit / HOLES_FREE_SHARE));
-        let needed = needed + holes.min(limit / HOLES_SHARE_MAX);
-        needed.saturating_sub(limit + leaving).min(2 * coming)
+        let fragmented = memory::wasted()
+            .saturating_sub(DEFRAG_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR));
+        let needed = needed + fragmented.min(limit / FRAGMENTATION_CAP_DIVISOR);
+        needed.saturating_sub(limit + in_flight).min(2 * incoming)
     }
 
     /// Whether what needs room is to be refused.
@@ -91,129 +92,129 @@ impl Eviction {
 
     /// Whether an entry is due for the sake of room alone.
     pub fn is_due(&self) -> bool {
-        !self.ready.is_empty() && self.missing(0) > 0
+        !self.candidates.is_empty() && self.excess_bytes(0) > 0
     }
 
     /// How many bytes the shards are to find keys for, if they are to look. `now_ms` is asked where there is a
     /// limit.
-    pub fn wants(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
-        if !self.evicts || self.limit_bytes == 0 || self.asked > 0 {
+    pub fn bytes_wanted(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
+        if !self.evicts || self.limit_bytes == 0 || self.pending_shards > 0 {
             return None;
         }
         let now_ms = now_ms();
-        if now_ms.saturating_sub(self.ready_since_ms) > VICTIMS_KEPT_MS {
-            self.forget();
+        if now_ms.saturating_sub(self.candidates_since_ms) > VICTIMS_VALID_MS {
+            self.clear_candidates();
         }
-        let in_vain_ms = self.in_vain_ms.map(|at| now_ms.saturating_sub(at));
-        if in_vain_ms.is_some_and(|ms| ms < VICTIMS_AGAIN_MS) {
+        let since_empty_ms = self.empty_search_ms.map(|at| now_ms.saturating_sub(at));
+        if since_empty_ms.is_some_and(|ms| ms < EVICTION_RETRY_MS) {
             return None;
         }
-        let wanted = self.missing(2 * self.last_bytes + READY_BYTES);
-        (wanted > self.ready_bytes).then(|| wanted - self.ready_bytes)
+        let wanted = self.excess_bytes(2 * self.last_bytes + RESERVE_BYTES);
+        (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
     }
 
     /// So many shards were asked.
-    pub fn ask(&mut self, shards: usize) {
-        (self.asked, self.none_left, self.none_found) = (shards, true, true);
+    pub fn start_search(&mut self, shards: usize) {
+        (self.pending_shards, self.none_left, self.none_found) = (shards, true, true);
     }
 
     /// Takes what a shard has found.
     pub fn add(&mut self, victims: Victims, now_ms: u64) {
-        self.asked = self.asked.saturating_sub(1);
+        self.pending_shards = self.pending_shards.saturating_sub(1);
         self.none_left &= victims.none_left;
         self.none_found &= victims.found.is_empty();
-        if self.asked == 0 {
+        if self.pending_shards == 0 {
             self.is_exhausted = self.none_left;
-            self.in_vain_ms = self.none_found.then_some(now_ms);
+            self.empty_search_ms = self.none_found.then_some(now_ms);
         }
         let victims = victims.found;
-        if self.ready.is_empty() {
-            self.ready_since_ms = now_ms;
+        if self.candidates.is_empty() {
+            self.candidates_since_ms = now_ms;
         }
-        self.ready_bytes += victims.iter().map(|one| one.bytes).sum::<u64>();
-        self.ready.extend(victims);
-        self.ready.sort_by_key(|one| one.urgency);
+        self.candidate_bytes += victims.iter().map(|one| one.bytes).sum::<u64>();
+        self.candidates.extend(victims);
+        self.candidates.sort_by_key(|one| one.score);
     }
 
-    /// The removal of as many keys as an entry with `coming` bytes of writes needs; empty where it needs
+    /// The removal of as many keys as an entry with `incoming` bytes of writes needs; empty where it needs
     /// none, or none is known. Goes with the entry `tag`.
-    pub fn make(&mut self, coming: usize, tag: u64) -> Vec<u8> {
+    pub fn take_evictions(&mut self, incoming: usize, tag: u64) -> Vec<u8> {
         let mut commands = Vec::new();
         if self.limit_bytes == 0 {
             return commands;
         }
-        if coming > 0 {
-            self.last_bytes = coming as u64;
+        if incoming > 0 {
+            self.last_bytes = incoming as u64;
         }
-        let (missing, mut bytes) = (self.missing(coming as u64), 0);
-        while bytes < missing
+        let (excess, mut bytes) = (self.excess_bytes(incoming as u64), 0);
+        while bytes < excess
             && commands.len() < ENTRY_BYTES_SOFT
-            && let Some(victim) = self.ready.pop()
+            && let Some(victim) = self.candidates.pop()
         {
             bytes += victim.bytes;
             let (slot, version) = (slot_of(&victim.key), victim.version.to_le_bytes());
             let arguments: [&[u8]; 2] = [&victim.key, &version];
             mutation::write_slices(&mut commands, EVICT, slot, victim.db, &arguments);
         }
-        self.ready_bytes = self.ready_bytes.saturating_sub(bytes);
+        self.candidate_bytes = self.candidate_bytes.saturating_sub(bytes);
         if bytes > 0 {
-            self.leaving.push((tag, bytes));
+            self.in_flight.push((tag, bytes));
         }
         commands
     }
 
     /// An entry was delivered, or will not be.
-    pub fn ended(&mut self, tag: u64) {
-        self.leaving.retain(|(leaving, _)| *leaving != tag);
+    pub fn on_entry_done(&mut self, tag: u64) {
+        self.in_flight.retain(|(in_flight, _)| *in_flight != tag);
     }
 
     /// Forgets what was found.
-    pub fn forget(&mut self) {
-        self.ready.clear();
-        self.ready_bytes = 0;
+    pub fn clear_candidates(&mut self) {
+        self.candidates.clear();
+        self.candidate_bytes = 0;
     }
 }
 
 impl Sequencer {
     /// Sets what is compared with the limit.
     pub fn set_memory_usage(&self, usage: MemoryUsage) {
-        self.state.borrow_mut().room.usage = usage;
+        self.state.borrow_mut().eviction.usage = usage;
     }
 
     /// Memory is full at so many bytes; 0 is no limit.
-    pub fn limit_memory(&self, bytes: u64) {
-        self.state.borrow_mut().room.limit_bytes = bytes;
+    pub fn set_memory_limit(&self, bytes: u64) {
+        self.state.borrow_mut().eviction.limit_bytes = bytes;
     }
 
     /// Whether a policy says which keys may go.
     pub fn set_evicts(&self, evicts: bool) {
-        self.state.borrow_mut().room.evicts = evicts;
+        self.state.borrow_mut().eviction.evicts = evicts;
     }
 
     /// Whether what needs room is to be refused.
     pub fn is_memory_full(&self) -> bool {
-        self.state.borrow().room.is_full()
+        self.state.borrow().eviction.is_full()
     }
 
     /// How many bytes the shards are to find keys for, if they are to look. To be followed by
-    /// [`Sequencer::ask_for_victims`].
+    /// [`Sequencer::start_victim_search`].
     #[inline]
-    pub fn wants_victims(&self) -> Option<u64> {
+    pub fn victim_bytes_wanted(&self) -> Option<u64> {
         let mut state = self.state.borrow_mut();
-        state.fresh |= state.room.is_due();
-        state.room.wants(clock::steady_ms)
+        state.needs_poll |= state.eviction.is_due();
+        state.eviction.bytes_wanted(clock::monotonic_ms)
     }
 
     /// So many shards were asked.
-    pub fn ask_for_victims(&self, shards: usize) {
-        self.state.borrow_mut().room.ask(shards);
+    pub fn start_victim_search(&self, shards: usize) {
+        self.state.borrow_mut().eviction.start_search(shards);
     }
 
     /// Lets the next entries remove what a shard has found, as far as they need room.
     pub fn add_victims(&self, victims: Victims) {
         let mut state = self.state.borrow_mut();
-        state.room.add(victims, clock::steady_ms());
-        state.fresh |= state.room.is_due();
+        state.eviction.add(victims, clock::monotonic_ms());
+        state.needs_poll |= state.eviction.is_due();
     }
 }
 
@@ -222,17 +223,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_nothing_may_go_shards_look_again_later() {
-        let mut room = Eviction {
+    fn empty_victim_search_is_retried_after_a_delay() {
+        let mut eviction = Eviction {
             limit_bytes: 1,
             evicts: true,
             ..Eviction::default()
         };
-        assert!(room.wants(|| 1000).is_some());
-        room.ask(1);
-        assert!(room.wants(|| 1000).is_none(), "they are looking");
-        room.add(Victims::default(), 1000);
-        assert!(room.wants(|| 1001).is_none(), "it would go on for ever");
-        assert!(room.wants(|| 1000 + VICTIMS_AGAIN_MS).is_some());
+        assert!(eviction.bytes_wanted(|| 1000).is_some());
+        eviction.start_search(1);
+        assert!(eviction.bytes_wanted(|| 1000).is_none(), "they are looking");
+        eviction.add(Victims::default(), 1000);
+        assert!(
+            eviction.bytes_wanted(|| 1001).is_none(),
+            "it would go on for ever"
+        );
+        assert!(eviction.bytes_wanted(|| 1000 + EVICTION_RETRY_MS).is_some());
     }
 }

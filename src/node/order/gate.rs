@@ -9,7 +9,7 @@ use crate::error::Unavailable;
 use crate::raft::group_of;
 
 use super::entry;
-use super::forward::{Foreign, ForeignAnswer};
+use super::forward::{ForwardResponder, ForwardedBatch};
 use super::sequencer::{Sequencer, State};
 
 /// When batches may leave the queue.
@@ -17,7 +17,7 @@ use super::sequencer::{Sequencer, State};
 pub enum Gate {
     Open,
     /// While the node is in this group, which its catalog shows to own slots.
-    In(u16),
+    OpenIn(u16),
     Closed,
 }
 
@@ -26,7 +26,7 @@ impl Sequencer {
         let mut state = self.state.borrow_mut();
         if std::mem::replace(&mut state.gate, gate) != gate {
             state.deliver_reads();
-            state.fresh = true;
+            state.needs_poll = true;
             self.parker.notify();
         }
     }
@@ -37,15 +37,15 @@ impl Sequencer {
         command: Vec<u8>,
         term: u64,
     ) -> oneshot::Receiver<Result<(), Unavailable>> {
-        let (sender, ended) = oneshot::channel();
-        self.submit_foreign(Foreign {
-            name: entry::LEADER,
+        let (sender, outcome) = oneshot::channel();
+        self.submit_forwarded(ForwardedBatch {
+            id: entry::LEADER,
             commands: command.into(),
             sync: true,
             term,
-            answer: ForeignAnswer::new(sender, 1),
+            responder: ForwardResponder::new(sender, 1),
         });
-        ended
+        outcome
     }
 }
 
@@ -54,7 +54,7 @@ impl State {
     pub(super) fn is_held(&self) -> bool {
         match self.gate {
             Gate::Open => false,
-            Gate::In(group) => group != group_of(self.standing.term.max(self.position.term)),
+            Gate::OpenIn(group) => group != group_of(self.raft_status.term.max(self.position.term)),
             Gate::Closed => true,
         }
     }

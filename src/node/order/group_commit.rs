@@ -14,24 +14,24 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clock::usual;
-use crate::limits::{DISTANT_US_MIN, ENTRIES_PIPELINED_MAX};
+use crate::clock::moving_average;
+use crate::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
 
 /// The next entry waits for more commands for one part in so many of an entry's usual time.
-const COLLECTING_SHARE: u32 = 2;
+const DELAY_DIVISOR: u32 = 2;
 
 /// The latency of the leader's entries, sampled one at a time.
 #[derive(Default)]
 pub struct GroupCommit {
-    measured: Option<Measured>,
+    sample: Option<EntrySample>,
     /// Usually: from the proposal until the entry is written here, and from there until it is
     /// committed.
-    write: Duration,
-    rest: Duration,
-    /// As `write`, but nothing for an entry that the disk was not waited for.
-    sync: Duration,
-    /// The least of `rest` lately: the network's part of it, without the queues that load builds.
-    distance: Duration,
+    write_time: Duration,
+    commit_time: Duration,
+    /// As `write_time`, but nothing for an entry that the disk was not waited for.
+    sync_time: Duration,
+    /// The least of `commit_time` lately: the network's part of it, without the queues that load builds.
+    quorum_latency: Duration,
     last_proposed: Option<Instant>,
     collecting: Option<Collecting>,
 }
@@ -42,7 +42,7 @@ struct Collecting {
     until: Instant,
 }
 
-struct Measured {
+struct EntrySample {
     tag: u64,
     sync: bool,
     proposed: Instant,
@@ -53,7 +53,7 @@ impl GroupCommit {
     /// An entry was proposed. With `sync`, [`GroupCommit::written`] follows.
     pub fn proposed(&mut self, tag: u64, sync: bool, now: Instant) {
         self.last_proposed = Some(now);
-        self.measured.get_or_insert(Measured {
+        self.sample.get_or_insert(EntrySample {
             tag,
             sync,
             proposed: now,
@@ -63,41 +63,42 @@ impl GroupCommit {
 
     /// The newest entry was written here.
     pub fn written(&mut self, now: Instant) {
-        if let Some(measured) = &mut self.measured {
-            measured.written.get_or_insert(now);
+        if let Some(sample) = &mut self.sample {
+            sample.written.get_or_insert(now);
         }
     }
 
     /// An entry has ended, one way or the other.
-    pub fn ended(&mut self, tag: u64, now: Instant) {
-        let Some(measured) = self.measured.take_if(|measured| measured.tag == tag) else {
+    pub fn on_entry_done(&mut self, tag: u64, now: Instant) {
+        let Some(sample) = self.sample.take_if(|sample| sample.tag == tag) else {
             return;
         };
         // A quorum of others may have been quicker than this node's disk.
-        let written = measured.written.unwrap_or(now);
-        self.write = usual(self.write, written - measured.proposed);
-        self.rest = usual(self.rest, now - written);
-        self.sync = usual(
-            self.sync,
-            measured
+        let written = sample.written.unwrap_or(now);
+        self.write_time = moving_average(self.write_time, written - sample.proposed);
+        self.commit_time = moving_average(self.commit_time, now - written);
+        self.sync_time = moving_average(
+            self.sync_time,
+            sample
                 .written
-                .map_or(Duration::from_nanos(1), |at| at - measured.proposed),
+                .map_or(Duration::from_nanos(1), |at| at - sample.proposed),
         );
         // It falls at once, and rises slowly.
         let remote = now
-            - if measured.sync {
+            - if sample.sync {
                 written
             } else {
-                measured.proposed
+                sample.proposed
             };
-        self.distance = remote.min(self.distance + remote / 16);
+        self.quorum_latency = remote.min(self.quorum_latency + remote / 16);
     }
 
     /// When the next entry may follow those in flight; `None` unless the quorum is distant.
     pub fn pipelines_at(&self) -> Option<Instant> {
-        let is_distant =
-            self.distance >= Duration::from_micros(DISTANT_US_MIN) && self.distance >= self.sync;
-        let gap = ((self.write + self.rest) / ENTRIES_PIPELINED_MAX as u32).max(self.sync);
+        let is_distant = self.quorum_latency >= Duration::from_micros(DISTANT_QUORUM_US_MIN)
+            && self.quorum_latency >= self.sync_time;
+        let gap = ((self.write_time + self.commit_time) / ENTRIES_PIPELINED_MAX as u32)
+            .max(self.sync_time);
         self.last_proposed
             .filter(|_| is_distant)
             .map(|last| last + gap)
@@ -106,10 +107,10 @@ impl GroupCommit {
     /// An entry was committed, with which `commands` were answered, or which wait for the next: as many
     /// may be there again soon.
     pub fn collect(&mut self, commands: usize, now: Instant) {
-        let longest = (self.write + self.rest) / COLLECTING_SHARE;
+        let delay_max = (self.write_time + self.commit_time) / DELAY_DIVISOR;
         self.collecting = self.waits_for_commit().then(|| Collecting {
             commands,
-            until: now + longest,
+            until: now + delay_max,
         });
     }
 
@@ -122,7 +123,7 @@ impl GroupCommit {
 
     /// Whether the next entry should wait for the commit of the one that was written.
     pub fn waits_for_commit(&self) -> bool {
-        self.rest * 2 < self.write
+        self.commit_time * 2 < self.write_time
     }
 }
 
@@ -130,7 +131,7 @@ impl GroupCommit {
 mod tests {
     use super::*;
 
-    fn entries(group_commit: &mut GroupCommit, count: u64, write_us: u64, rest_us: u64) {
+    fn entries(group_commit: &mut GroupCommit, count: u64, write_us: u64, commit_us: u64) {
         let mut now = Instant::now();
         for tag in 0..count {
             group_commit.proposed(tag, true, now);
@@ -138,14 +139,14 @@ mod tests {
             group_commit.proposed(tag + 1, true, now);
             now += Duration::from_micros(write_us);
             group_commit.written(now);
-            now += Duration::from_micros(rest_us);
+            now += Duration::from_micros(commit_us);
             group_commit.written(now);
-            group_commit.ended(tag, now);
+            group_commit.on_entry_done(tag, now);
         }
     }
 
     #[test]
-    fn a_commit_is_waited_for_where_it_follows_soon() {
+    fn next_entry_waits_for_commit_only_if_it_follows_the_write_closely() {
         let mut group_commit = GroupCommit::default();
         assert!(!group_commit.waits_for_commit());
         entries(&mut group_commit, 20, 400, 100);
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_waits_for_those_who_were_answered_but_not_for_long() {
+    fn next_entry_waits_for_answered_clients_until_a_deadline() {
         let (mut group_commit, now) = (GroupCommit::default(), Instant::now());
         let after = |us| now + Duration::from_micros(us);
         group_commit.collect(10, now);

@@ -51,7 +51,7 @@ impl LeaderClock {
     }
 
     /// The leader is not heard any more. Its last reading still holds for reads that have their index.
-    pub(super) fn forget_skew(&mut self) {
+    pub(super) fn reset_skew(&mut self) {
         self.skew_ms = 0;
     }
 }
@@ -61,7 +61,7 @@ impl Sequencer {
     pub fn observe_leader_time(&self, leader_ms: u64, round_trip: Duration) {
         let leader_clock = &mut self.state.borrow_mut().leader_clock;
         leader_clock.observe(leader_ms, clock::now_ms(), round_trip);
-        leader_clock.polled_ms = clock::steady_ms();
+        leader_clock.polled_ms = clock::monotonic_ms();
     }
 
     /// Whether to ask the leader for its time, because no read has done so lately.
@@ -87,7 +87,7 @@ mod tests {
     const LEADER_MS: u64 = 1_000_000;
 
     #[test]
-    fn a_slow_round_trip_is_no_skew_and_hides_none() {
+    fn slow_round_trip_neither_creates_nor_hides_skew() {
         let mut leader_clock = LeaderClock::default();
         let mut skew = |ahead_ms: i64, round_trip_ms| {
             let local_ms = LEADER_MS.saturating_add_signed(ahead_ms);

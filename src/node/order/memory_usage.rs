@@ -67,7 +67,7 @@ impl MemoryUsage {
     /// Updates the peak, and in the server the fragmentation estimate. About ten times a second.
     pub fn sample(&self) {
         match self {
-            MemoryUsage::Process => memory::note(),
+            MemoryUsage::Process => memory::sample(),
             MemoryUsage::Dataset(dataset) => {
                 dataset.peak_bytes.fetch_max(self.bytes(), Relaxed);
             }

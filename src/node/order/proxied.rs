@@ -12,25 +12,25 @@ use futures::channel::oneshot;
 use crate::command::{by_id, durability_floor, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
-use crate::limits::PEER_ANSWER_BYTES_MAX;
+use crate::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::resp::{Error, Protocol, encode_error};
-use crate::shard::{Caller, Local};
+use crate::shard::{BatchOrigin, Caller};
 
 use super::entry::HEAD_BYTES;
-use super::proxy::{ALL, Answers, READ, RESP3, SYNC, flags_of};
+use super::proxy::{ALL, ProxyReplies, READ, RESP3, SYNC, flags_of};
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
 /// Stands where a batch's core would.
-pub const ELSEWHERE: usize = usize::MAX;
+pub const REMOTE_ORIGIN: usize = usize::MAX;
 
 /// What numbers that stand for a call have, and those of connections have not.
-const GUEST: u64 = 1 << 63;
+const PROXIED_BIT: u64 = 1 << 63;
 
 /// Answers proxied requests.
 #[derive(Default)]
 pub struct ProxiedClients {
-    calls: RefCell<BTreeMap<u64, Proxied>>,
+    calls: RefCell<BTreeMap<u64, ProxiedCall>>,
     /// No number serves twice: a reply may come late.
     next: Cell<u64>,
     /// `min-durability`. The sender has applied its own, but a node that cannot apply its log has an old one.
@@ -38,7 +38,7 @@ pub struct ProxiedClients {
 }
 
 /// The commands of one call.
-struct Proxied {
+struct ProxiedCall {
     /// In the order of the commands.
     replies: Vec<Option<Vec<u8>>>,
     missing: usize,
@@ -50,13 +50,13 @@ struct Proxied {
     sender: oneshot::Sender<Option<Bytes>>,
 }
 
-impl Proxied {
-    fn set(&mut self, place: usize, reply: Vec<u8>) {
-        let Some(found) = self.replies.get_mut(place) else {
+impl ProxiedCall {
+    fn set(&mut self, index: usize, reply: Vec<u8>) {
+        let Some(entry) = self.replies.get_mut(index) else {
             return;
         };
         self.bytes += reply.len();
-        let before = found.replace(reply);
+        let before = entry.replace(reply);
         match before {
             Some(before) => self.bytes -= before.len(),
             None => self.missing -= 1,
@@ -64,15 +64,15 @@ impl Proxied {
     }
 
     /// Layout: `proxy`.
-    fn answer(self, index: u64) {
-        let mut answer = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
-        answer.put_u64_le(index.max(self.remote_index));
+    fn respond(self, index: u64) {
+        let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
+        response.put_u64_le(index.max(self.remote_index));
         for reply in self.replies.into_iter().flatten() {
-            answer.put_u32_le(reply.len() as u32);
-            answer.put_slice(&reply);
+            response.put_u32_le(reply.len() as u32);
+            response.put_slice(&reply);
         }
         // Who asked may be gone.
-        let _ = self.sender.send(Some(answer.into()));
+        let _ = self.sender.send(Some(response.into()));
     }
 }
 
@@ -88,12 +88,12 @@ impl Sequencer {
 
     /// Takes what another node asks for its clients. Resolves to the answer, or to `None` where certainly
     /// nothing was done. `None`: it is cut, or this node does not take it.
-    pub fn take_guests(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
+    pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let number = self.proxied.next.get();
-        let submission = submission(request, GUEST | number, self.min_durability())?;
-        let (sender, answer) = oneshot::channel();
+        let submission = submission(request, PROXIED_BIT | number, self.min_durability())?;
+        let (sender, response) = oneshot::channel();
         let callers = &submission.local.callers;
-        let guest = Proxied {
+        let call = ProxiedCall {
             replies: callers.iter().map(|_| None).collect(),
             missing: callers.len(),
             bytes: 0,
@@ -102,94 +102,94 @@ impl Sequencer {
             sender,
         };
         self.proxied.next.set(number + 1);
-        self.proxied.calls.borrow_mut().insert(number, guest);
+        self.proxied.calls.borrow_mut().insert(number, call);
         self.submit(submission);
         self.parker.notify();
-        Some(answer)
+        Some(response)
     }
 
     /// Whether a call is not answered yet.
-    pub fn has_guests(&self) -> bool {
+    pub fn has_proxied(&self) -> bool {
         !self.proxied.calls.borrow().is_empty()
     }
 
     /// A shard has answered a command.
-    pub fn guest_answered(&self, caller: &Caller, reply: Vec<u8>) {
-        self.with_guest(caller.client, |guest| {
-            let reply = match guest.bytes + reply.len() > PEER_ANSWER_BYTES_MAX && guest.bytes > 0 {
+    pub fn proxied_replied(&self, caller: &Caller, reply: Vec<u8>) {
+        self.update_call(caller.client, |call| {
+            let reply = match call.bytes + reply.len() > PEER_RESPONSE_BYTES_MAX && call.bytes > 0 {
                 true => encoded(&TOO_LARGE),
                 false => reply,
             };
-            guest.set(caller.seq as usize, reply);
+            call.set(caller.seq as usize, reply);
         });
     }
 
     /// This node leads no more, and another one has served its guests.
-    pub fn guests_answered(&self, local: &Local, answers: &Answers) {
+    pub fn proxied_relayed(&self, local: &BatchOrigin, replies: &ProxyReplies) {
         let Some(first) = local.callers.first() else {
             return;
         };
-        self.with_guest(first.client, |guest| {
-            guest.is_held = false;
-            guest.remote_index = answers.index;
-            for (caller, reply) in local.callers.iter().zip(&answers.replies) {
-                let refusal = || encoded(&Error::new(answers.why.to_string()));
+        self.update_call(first.client, |call| {
+            call.is_held = false;
+            call.remote_index = replies.index;
+            for (caller, reply) in local.callers.iter().zip(&replies.replies) {
+                let refusal = || encoded(&Error::new(replies.reason.to_string()));
                 let reply = reply.as_ref().map_or_else(refusal, |reply| reply.to_vec());
-                guest.set(caller.seq as usize, reply);
+                call.set(caller.seq as usize, reply);
             }
         });
     }
 
     /// A batch was refused. Where nothing else was done of its call, all of that is.
-    pub fn guests_refused(&self, local: &Local, why: &Unavailable) {
+    pub fn proxied_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
         let Some(first) = local.callers.first() else {
             return;
         };
         // Refused for good, its reads go on.
-        let reads_go_on = *why == Unavailable::NoReplicas;
-        if why.is_refusal() && !reads_go_on {
+        let reads_continue = *reason == Unavailable::NoReplicas;
+        if reason.is_refusal() && !reads_continue {
             let mut calls = self.proxied.calls.borrow_mut();
-            if let Some(guest) = calls.remove(&(first.client & !GUEST)) {
-                let _ = guest.sender.send(None);
+            if let Some(call) = calls.remove(&(first.client & !PROXIED_BIT)) {
+                let _ = call.sender.send(None);
             }
             return;
         }
-        let error = encoded(&Error::new(why.to_string()));
-        self.with_guest(first.client, |guest| {
-            guest.is_held = false;
+        let error = encoded(&Error::new(reason.to_string()));
+        self.update_call(first.client, |call| {
+            call.is_held = false;
             let refused = local.callers.iter();
-            for caller in refused.filter(|caller| !(reads_go_on && caller.read)) {
-                guest.set(caller.seq as usize, error.clone());
+            for caller in refused.filter(|caller| !(reads_continue && caller.read)) {
+                call.set(caller.seq as usize, error.clone());
             }
         });
     }
 
     /// Every voter has a batch on disk; or that is not known, as the error says.
-    pub fn guests_released(&self, local: &Local, error: Option<&Error>) {
+    pub fn proxied_released(&self, local: &BatchOrigin, error: Option<&Error>) {
         let Some(first) = local.callers.first() else {
             return;
         };
-        self.with_guest(first.client, |guest| {
-            guest.is_held = false;
+        self.update_call(first.client, |call| {
+            call.is_held = false;
             if let Some(error) = error {
                 let writes = local.callers.iter().filter(|caller| !caller.read);
-                writes.for_each(|caller| guest.set(caller.seq as usize, encoded(error)));
+                writes.for_each(|caller| call.set(caller.seq as usize, encoded(error)));
             }
         });
     }
 
     /// Answers the call once nothing of it is missing.
-    fn with_guest(&self, client: u64, change: impl FnOnce(&mut Proxied)) {
-        let (number, mut calls) = (client & !GUEST, self.proxied.calls.borrow_mut());
-        let Some(guest) = calls.get_mut(&number) else {
+    fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
+        let (number, mut calls) = (client & !PROXIED_BIT, self.proxied.calls.borrow_mut());
+        let Some(call) = calls.get_mut(&number) else {
             return;
         };
-        change(guest);
-        if guest.missing == 0
-            && !guest.is_held
-            && let Some(guest) = calls.remove(&number)
+        change(call);
+        if call.missing == 0
+            && !call.is_held
+            && let Some(call) = calls.remove(&number)
         {
-            guest.answer(self.position().index);
+            call.respond(self.position().index);
         }
     }
 }
@@ -247,13 +247,13 @@ fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Su
     }
     let mut batch = Submission {
         sync: flags & SYNC != 0,
-        local: Local {
-            origin: ELSEWHERE,
+        local: BatchOrigin {
+            origin: REMOTE_ORIGIN,
             all: flags & ALL != 0,
             sync: flags & SYNC != 0,
             callers,
             reads: reads.to_vec(),
-            ..Local::default()
+            ..BatchOrigin::default()
         },
         ..Submission::default()
     };
@@ -283,10 +283,11 @@ mod tests {
             (CATALOG, Durability::Low, (true, false)),
             (CATALOG, Durability::All, (true, false)),
         ] {
-            let (mut command, mut request) = (Vec::new(), Request::at(Durability::Low));
+            let (mut command, mut request) =
+                (Vec::new(), Request::with_durability(Durability::Low));
             mutation::write_slices(&mut command, id, mutation::MANY, 0, &[b"k"]);
             request.push(&command, id == get, Protocol::Resp2);
-            let batch = submission(request.to_bytes(), GUEST, minimum).unwrap();
+            let batch = submission(request.to_bytes(), PROXIED_BIT, minimum).unwrap();
             assert_eq!(
                 (batch.sync, batch.local.all),
                 sync_and_all,

@@ -30,12 +30,12 @@ use crate::clock;
 use crate::command::{by_id, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_AGAIN_MS, FORWARD_DEPOSED_MS};
-use crate::node::raft_status::Authority;
+use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_DEPOSED_MS, FORWARD_RETRY_MS};
+use crate::node::raft_status::RaftRole;
 use crate::resp::Protocol;
 use crate::shard::Caller;
 
-use super::queue::{Batch, Way};
+use super::queue::{Batch, BatchState};
 use super::sequencer::{Outgoing, Sequencer, State, push_outcome};
 
 pub const SYNC: u8 = 1;
@@ -53,7 +53,7 @@ pub struct ProxyCall {
 
 /// How that ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProxyEnd {
+pub enum ProxyOutcome {
     Done(Bytes),
     /// It is certain that nothing was done.
     Refused,
@@ -80,13 +80,13 @@ impl Proxying {
 
 /// The replies to a batch, in the order of its callers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answers {
+pub struct ProxyReplies {
     /// An index of the log that is not below that of its writes.
     pub index: u64,
     /// `None`: the command did not go, and did nothing.
     pub replies: Vec<Option<Bytes>>,
     /// Why this node does not serve those itself.
-    pub why: Unavailable,
+    pub reason: Unavailable,
 }
 
 /// A request as it is put together.
@@ -100,7 +100,7 @@ pub struct Request {
 
 impl Request {
     /// An empty request whose writes have this durability.
-    pub fn at(level: Durability) -> Request {
+    pub fn with_durability(level: Durability) -> Request {
         let mut request = Request::default();
         request.raise(level);
         request
@@ -113,11 +113,11 @@ impl Request {
 
     /// Adds a command, encoded as a mutation.
     pub fn push(&mut self, command: &[u8], is_read: bool, protocol: Protocol) {
-        let (goes_to, read) = match is_read {
+        let (buffer, read) = match is_read {
             true => (&mut self.reads, READ),
             false => (&mut self.writes, 0),
         };
-        goes_to.extend_from_slice(command);
+        buffer.extend_from_slice(command);
         self.commands.push(match protocol {
             Protocol::Resp2 => read,
             Protocol::Resp3 => read | RESP3,
@@ -156,10 +156,10 @@ impl Request {
     }
 
     /// Whether a batch may go with what there is: the leader takes all of it, or nothing.
-    fn has_room(&self, batch: &Batch) -> bool {
+    fn can_add(&self, batch: &Batch) -> bool {
         let bytes = self.bytes() + batch.commands().len() + batch.local.reads.len();
-        let is_alike = (self.flags & ALL != 0) == batch.local.all;
-        self.commands.is_empty() || (is_alike && bytes <= ENTRY_BYTES_SOFT)
+        let same_level = (self.flags & ALL != 0) == batch.local.all;
+        self.commands.is_empty() || (same_level && bytes <= ENTRY_BYTES_SOFT)
     }
 
     /// Adds the commands of a batch that may go. Answers which do.
@@ -170,13 +170,13 @@ impl Request {
         let add = |caller: &Caller| {
             let rest = if caller.read { &mut reads } else { &mut writes };
             let length = mutation::head(rest).map_or(rest.len(), |head| head.length);
-            let (command, behind) = rest.split_at(length);
-            *rest = behind;
-            let goes = may_go(caller, command);
-            if goes {
+            let (command, tail) = rest.split_at(length);
+            *rest = tail;
+            let is_proxied = can_proxy(caller, command);
+            if is_proxied {
                 self.push(command, caller.read, caller.protocol);
             }
-            goes
+            is_proxied
         };
         batch.local.callers.iter().map(add).collect()
     }
@@ -204,22 +204,22 @@ pub(super) fn flags_of(level: Durability) -> u8 {
 }
 
 /// Whether another node can answer a command for this one.
-fn may_go(caller: &Caller, command: &[u8]) -> bool {
+fn can_proxy(caller: &Caller, command: &[u8]) -> bool {
     let spec = mutation::head(command).and_then(|head| by_id(head.id));
-    let waits = spec.is_none_or(|spec| spec.waits.is_some()) || caller.waiter().is_some();
-    !waits && !caller.is_remembered()
+    let may_block = spec.is_none_or(|spec| spec.waits.is_some()) || caller.waiter().is_some();
+    !may_block && !caller.is_tracked()
 }
 
 /// The index and the replies of an answer; `None` where it is cut.
-pub fn replies_in(mut answer: Bytes) -> Option<(u64, Vec<Bytes>)> {
-    let index = answer.try_get_u64_le().ok()?;
+pub fn decode_replies(mut response: Bytes) -> Option<(u64, Vec<Bytes>)> {
+    let index = response.try_get_u64_le().ok()?;
     let mut replies = Vec::new();
-    while answer.has_remaining() {
-        let length = answer.try_get_u32_le().ok()? as usize;
-        if length > answer.len() {
+    while response.has_remaining() {
+        let length = response.try_get_u32_le().ok()? as usize;
+        if length > response.len() {
             return None;
         }
-        replies.push(answer.split_to(length));
+        replies.push(response.split_to(length));
     }
     Some((index, replies))
 }
@@ -232,9 +232,9 @@ impl Sequencer {
     }
 
     /// It has ended.
-    pub fn proxy_ended(&self, call: u64, end: ProxyEnd) {
+    pub fn on_proxy_done(&self, call: u64, outcome: ProxyOutcome) {
         let mut state = self.state.borrow_mut();
-        state.proxy_ended(call, end, clock::steady_ms());
+        state.on_proxy_done(call, outcome, clock::monotonic_ms());
         drop(state);
         self.parker.notify();
     }
@@ -242,18 +242,18 @@ impl Sequencer {
 
 impl State {
     /// Whether the leader serves for this node.
-    pub fn has_proxy(&self) -> bool {
-        let is_follower = matches!(self.standing.authority, Authority::Follower { .. });
-        let is_behind = matches!(
-            self.trouble,
-            Some(Unavailable::NoRoom(_) | Unavailable::Busy(_) | Unavailable::Loading)
+    pub fn must_proxy(&self) -> bool {
+        let is_follower = matches!(self.raft_status.role, RaftRole::Follower { .. });
+        let cannot_apply = matches!(
+            self.degraded,
+            Some(Unavailable::DiskFull(_) | Unavailable::Busy(_) | Unavailable::Loading)
         );
-        is_follower && is_behind
+        is_follower && cannot_apply
     }
 
     /// Puts what waits into a call to the leader, where no other is under way.
     pub fn prepare_proxy(&mut self, now_ms: u64) {
-        let Authority::Follower { leader } = self.standing.authority else {
+        let RaftRole::Follower { leader } = self.raft_status.role else {
             return;
         };
         if self.proxying.is_some() {
@@ -261,18 +261,18 @@ impl State {
         }
         if now_ms < self.send_after_ms {
             // Looked at again with the next tick at the latest.
-            self.fresh = false;
+            self.needs_poll = false;
             return;
         }
-        let call = self.number();
+        let call = self.allocate_number();
         let (mut request, mut batches) = (Request::default(), Vec::new());
         for batch in self.queue.iter_mut() {
             // What was sent otherwise comes to its end first.
-            if !batch.is_here() || !request.has_room(batch) {
+            if !batch.is_unsent() || !request.can_add(batch) {
                 break;
             }
             batches.push((batch.number, request.add(batch)));
-            batch.way = Way::Proxied { call };
+            batch.state = BatchState::Proxied { call };
         }
         if batches.is_empty() {
             return;
@@ -291,48 +291,48 @@ impl State {
             batches,
         });
         if !is_sent {
-            let nothing = Bytes::from_static(&[0; 8]);
-            self.proxy_ended(call, ProxyEnd::Done(nothing), now_ms);
+            let empty = Bytes::from_static(&[0; 8]);
+            self.on_proxy_done(call, ProxyOutcome::Done(empty), now_ms);
         }
     }
 
-    pub fn proxy_ended(&mut self, call: u64, end: ProxyEnd, now_ms: u64) {
+    pub fn on_proxy_done(&mut self, call: u64, outcome: ProxyOutcome, now_ms: u64) {
         // One that was given up is forgotten.
         let Some(proxying) = self.proxying.take_if(|proxying| proxying.call == call) else {
             return;
         };
-        self.fresh = true;
-        let went = proxying.batches.iter().flat_map(|(_, went)| went);
-        let went = went.filter(|went| **went).count();
-        let answered = match &end {
-            ProxyEnd::Done(answer) => replies_in(answer.clone()),
+        self.needs_poll = true;
+        let sent = proxying.batches.iter().flat_map(|(_, sent)| sent);
+        let sent = sent.filter(|sent| **sent).count();
+        let result = match &outcome {
+            ProxyOutcome::Done(response) => decode_replies(response.clone()),
             _ => None,
         };
-        match answered.filter(|(_, replies)| replies.len() == went) {
-            Some((index, replies)) => self.give_answers(proxying, index, replies),
+        match result.filter(|(_, replies)| replies.len() == sent) {
+            Some((index, replies)) => self.queue_proxy_replies(proxying, index, replies),
             None => {
-                self.send_after_ms = now_ms + FORWARD_AGAIN_MS;
-                self.ask_again(&proxying, end == ProxyEnd::Refused);
+                self.send_after_ms = now_ms + FORWARD_RETRY_MS;
+                self.retry_or_fail(&proxying, outcome == ProxyOutcome::Refused);
             }
         }
     }
 
-    fn give_answers(&mut self, proxying: Proxying, index: u64, replies: Vec<Bytes>) {
+    fn queue_proxy_replies(&mut self, proxying: Proxying, index: u64, replies: Vec<Bytes>) {
         let mut replies = replies.into_iter();
-        for (number, went) in proxying.batches {
-            let replies = went
+        for (number, sent) in proxying.batches {
+            let replies = sent
                 .into_iter()
-                .map(|went| went.then(|| replies.next()).flatten())
+                .map(|sent| sent.then(|| replies.next()).flatten())
                 .map(|reply| reply.filter(|reply| !reply.is_empty()));
-            let answers = Answers {
+            let proxy_replies = ProxyReplies {
                 index,
                 replies: replies.collect(),
-                why: self.trouble.clone().unwrap_or(Unavailable::Loading),
+                reason: self.degraded.clone().unwrap_or(Unavailable::Loading),
             };
             // Its clients may have been told otherwise.
             if let Some(batch) = self.queue.remove(number) {
-                let answered = Outgoing::Answer(batch.local, answers.into());
-                push_outcome(&mut self.outgoing, answered);
+                let result = Outgoing::Replies(batch.local, proxy_replies.into());
+                push_outcome(&mut self.outgoing, result);
             }
         }
         // The call ran ahead of this node's log, so a read index obtained meanwhile may precede its writes.
@@ -340,12 +340,12 @@ impl State {
     }
 
     /// Nothing is known of a call, or that it was `refused`: whatever has done nothing waits again.
-    fn ask_again(&mut self, proxying: &Proxying, refused: bool) {
+    fn retry_or_fail(&mut self, proxying: &Proxying, refused: bool) {
         for (number, _) in &proxying.batches {
             let found = self.queue.iter_mut().find(|one| one.number == *number);
-            let has_done_nothing = |batch: &&mut Batch| refused || batch.commands().is_empty();
-            if let Some(batch) = found.filter(has_done_nothing) {
-                batch.wait_again();
+            let is_retryable = |batch: &&mut Batch| refused || batch.commands().is_empty();
+            if let Some(batch) = found.filter(is_retryable) {
+                batch.requeue();
             } else if let Some(batch) = self.queue.remove(*number) {
                 let refused = Outgoing::Refuse(batch.local, Unavailable::Uncertain);
                 push_outcome(&mut self.outgoing, refused);
@@ -359,26 +359,26 @@ impl State {
         let Some(proxying) = &mut self.proxying else {
             return;
         };
-        let is_deposed = match self.standing.authority {
-            Authority::Follower { leader } => leader != proxying.leader,
-            _ => self.standing.leads(),
+        let is_deposed = match self.raft_status.role {
+            RaftRole::Follower { leader } => leader != proxying.leader,
+            _ => self.raft_status.leads(),
         };
         proxying.deposed_ms = is_deposed.then(|| proxying.deposed_ms.unwrap_or(now_ms));
         if { proxying.deposed_ms }.is_some_and(|since_ms| now_ms > since_ms + FORWARD_DEPOSED_MS) {
             let call = proxying.call;
-            self.proxy_ended(call, ProxyEnd::Unknown, now_ms);
+            self.on_proxy_done(call, ProxyOutcome::Unknown, now_ms);
         }
     }
 
     /// Forgets the call whose clients were all told otherwise.
-    pub fn forget_proxied(&mut self) {
+    pub fn drop_orphaned_proxy_call(&mut self) {
         let Some(call) = self.proxying.as_ref().map(|proxying| proxying.call) else {
             return;
         };
-        let way = Way::Proxied { call };
-        if !self.queue.iter_mut().any(|batch| batch.way == way) {
+        let state = BatchState::Proxied { call };
+        if !self.queue.iter_mut().any(|batch| batch.state == state) {
             self.proxying = None;
-            self.fresh = true;
+            self.needs_poll = true;
         }
     }
 }

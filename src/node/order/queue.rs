@@ -7,25 +7,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::limits::REPLICATE_BYTES_MAX;
-use crate::shard::Local;
+use crate::shard::BatchOrigin;
 
-use super::entry::{self, BatchName, EntryWriter, HEAD_BYTES};
+use super::entry::{self, BatchId, EntryWriter, HEAD_BYTES};
 
 /// A batch of one core, or reads of one core.
 pub struct Batch {
     pub number: u64,
-    pub data: Data,
-    pub local: Arc<Local>,
+    pub data: BatchData,
+    pub local: Arc<BatchOrigin>,
     pub sync: bool,
     /// When it was handed over.
-    pub since_ms: u64,
+    pub submitted_ms: u64,
     /// How much of its wait was for long scripts.
-    pub excused_ms: u64,
-    pub way: Way,
+    pub script_wait_ms: u64,
+    pub state: BatchState,
 }
 
 /// The commands of a batch.
-pub enum Data {
+pub enum BatchData {
     /// Behind [`HEAD_BYTES`] of room.
     Commands(Vec<u8>),
     /// Here in what was sent.
@@ -34,7 +34,7 @@ pub enum Data {
 
 /// How far a batch has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum BatchState {
     /// Not sent, or certainly not in the log.
     Waiting,
     /// In the entry with this tag.
@@ -42,7 +42,7 @@ pub enum Way {
     /// In a call to the node that led in `term`.
     Forwarded { call: u64, term: u64 },
     /// Perhaps in the log, with this term.
-    Lost { term: u64 },
+    InDoubt { term: u64 },
     /// In a call to the leader, which serves for this node.
     Proxied { call: u64 },
     /// Reads alone: the round that asks for their index, and the index once it is known.
@@ -54,15 +54,15 @@ pub enum Way {
 
 /// Batches that may be sent together: places in the queue.
 #[derive(Debug, Default)]
-pub struct Run {
-    places: Range<usize>,
+pub struct BatchRun {
+    range: Range<usize>,
     pub batches: usize,
     pub bytes: usize,
 }
 
 /// Who is to take a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taker {
+pub enum RunTarget {
     /// The group on this node.
     Group,
     /// The leader, by a call.
@@ -76,16 +76,16 @@ impl Batch {
     /// Its commands.
     pub fn commands(&self) -> &[u8] {
         match &self.data {
-            Data::Commands(commands) => commands.get(HEAD_BYTES..).unwrap_or_default(),
-            Data::Sent(payload, range) => payload.get(range.clone()).unwrap_or_default(),
+            BatchData::Commands(commands) => commands.get(HEAD_BYTES..).unwrap_or_default(),
+            BatchData::Sent(payload, range) => payload.get(range.clone()).unwrap_or_default(),
         }
     }
 
-    /// Its buffer, with room for a head. To be followed by [`Batch::sent`].
+    /// Its buffer, with room for a head. To be followed by [`Batch::mark_sent`].
     pub fn take_commands(&mut self) -> Vec<u8> {
         match &mut self.data {
-            Data::Commands(commands) => std::mem::take(commands),
-            Data::Sent(..) => {
+            BatchData::Commands(commands) => std::mem::take(commands),
+            BatchData::Sent(..) => {
                 let mut buffer = vec![0; HEAD_BYTES];
                 buffer.extend_from_slice(self.commands());
                 buffer
@@ -94,29 +94,29 @@ impl Batch {
     }
 
     /// It was sent as the part `range` of `payload`.
-    pub fn sent(&mut self, payload: Bytes, range: Range<usize>, way: Way) {
-        self.data = Data::Sent(payload, range);
-        self.way = way;
+    pub fn mark_sent(&mut self, payload: Bytes, range: Range<usize>, state: BatchState) {
+        self.data = BatchData::Sent(payload, range);
+        self.state = state;
     }
 
     /// It was certainly not logged.
-    pub fn wait_again(&mut self) {
-        self.way = match self.commands().is_empty() {
-            true => Way::Reads {
+    pub fn requeue(&mut self) {
+        self.state = match self.commands().is_empty() {
+            true => BatchState::Reads {
                 round: None,
                 index: None,
             },
-            false => Way::Waiting,
+            false => BatchState::Waiting,
         };
     }
 
     /// Whether it was not sent, or has nothing to be sent.
-    pub fn is_here(&self) -> bool {
-        matches!(self.way, Way::Waiting | Way::Reads { .. })
+    pub fn is_unsent(&self) -> bool {
+        matches!(self.state, BatchState::Waiting | BatchState::Reads { .. })
     }
 
     fn is_reads(&self) -> bool {
-        matches!(self.way, Way::Reads { .. })
+        matches!(self.state, BatchState::Reads { .. })
     }
 
     fn bytes(&self) -> usize {
@@ -135,8 +135,8 @@ impl Queue {
 
     /// Takes out the batch with this number. O(1) at the front.
     pub fn remove(&mut self, number: u64) -> Option<Batch> {
-        let place = self.0.iter().position(|batch| batch.number == number)?;
-        self.0.remove(place)
+        let index = self.0.iter().position(|batch| batch.number == number)?;
+        self.0.remove(index)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -149,7 +149,10 @@ impl Queue {
 
     /// Commands of the batches that wait.
     pub fn commands_waiting(&self) -> usize {
-        let waiting = self.0.iter().filter(|batch| batch.way == Way::Waiting);
+        let waiting = self
+            .0
+            .iter()
+            .filter(|batch| batch.state == BatchState::Waiting);
         waiting.map(|batch| batch.local.callers.len()).sum()
     }
 
@@ -164,16 +167,16 @@ impl Queue {
 
     /// The first batches that wait, up to the bounds (one larger batch goes alone). Empty where
     /// one ahead of them went another way: it has to come to its end first.
-    pub fn run(&self, taker: Taker, bytes_max: usize, batches_max: usize) -> Run {
-        let mut run = Run::default();
-        for (place, batch) in self.0.iter().enumerate() {
-            match (batch.way, taker) {
-                (Way::Reads { .. }, _) => {}
-                (Way::Waiting, _) => {
+    pub fn next_run(&self, target: RunTarget, bytes_max: usize, batches_max: usize) -> BatchRun {
+        let mut run = BatchRun::default();
+        for (index, batch) in self.0.iter().enumerate() {
+            match (batch.state, target) {
+                (BatchState::Reads { .. }, _) => {}
+                (BatchState::Waiting, _) => {
                     // The leader refuses, or not, a call as a whole.
-                    let first = self.0.get(run.places.start);
-                    let alike = first.is_none_or(|first| first.local.all == batch.local.all);
-                    if run.batches > 0 && taker == Taker::Leader && !alike {
+                    let first = self.0.get(run.range.start);
+                    let same_level = first.is_none_or(|first| first.local.all == batch.local.all);
+                    if run.batches > 0 && target == RunTarget::Leader && !same_level {
                         break;
                     }
                     let bytes = run.bytes + batch.bytes();
@@ -181,13 +184,14 @@ impl Queue {
                         break;
                     }
                     if run.batches == 0 {
-                        run.places.start = place;
+                        run.range.start = index;
                     }
-                    run.places.end = place + 1;
+                    run.range.end = index + 1;
                     run.batches += 1;
                     run.bytes = bytes;
                 }
-                (Way::Proposed(_), Taker::Group) | (Way::Forwarded { .. }, Taker::Leader) => {}
+                (BatchState::Proposed(_), RunTarget::Group)
+                | (BatchState::Forwarded { .. }, RunTarget::Leader) => {}
                 _ => break,
             }
         }
@@ -195,43 +199,49 @@ impl Queue {
     }
 
     /// The batches of a run that still wait.
-    pub fn waiting_in(&mut self, run: &Run) -> impl Iterator<Item = &mut Batch> {
+    pub fn waiting_in(&mut self, run: &BatchRun) -> impl Iterator<Item = &mut Batch> {
         self.0
-            .range_mut(run.places.clone())
-            .filter(|batch| batch.way == Way::Waiting)
+            .range_mut(run.range.clone())
+            .filter(|batch| batch.state == BatchState::Waiting)
     }
 
     /// Writes the batches of a run as this `node`'s. Answers whether one is to be synced, and whether
     /// one is by every voter.
-    pub fn write(&mut self, run: &Run, node: u64, writer: &mut EntryWriter) -> (bool, bool) {
+    pub fn write(&mut self, run: &BatchRun, node: u64, writer: &mut EntryWriter) -> (bool, bool) {
         let (mut sync, mut all) = (false, false);
         for batch in self.waiting_in(run) {
             let number = batch.number;
-            writer.push(BatchName { node, number }, batch.commands());
+            writer.push(BatchId { node, number }, batch.commands());
             sync |= batch.sync;
             all |= batch.local.all;
         }
         (sync, all)
     }
 
-    /// What was written of a run was sent, in `payload` behind `before` other parts.
-    pub fn sent(&mut self, run: &Run, payload: &Bytes, before: usize, way: Way) {
+    /// What was written of a run was sent, in `payload` behind `parts_before` other parts.
+    pub fn mark_sent(
+        &mut self,
+        run: &BatchRun,
+        payload: &Bytes,
+        parts_before: usize,
+        state: BatchState,
+    ) {
         let parts = entry::parts(payload).unwrap_or_default();
-        let own = parts.into_iter().skip(before);
-        for (batch, (_, range)) in self.waiting_in(run).zip(own) {
-            batch.sent(payload.clone(), range, way);
+        let local_parts = parts.into_iter().skip(parts_before);
+        for (batch, (_, range)) in self.waiting_in(run).zip(local_parts) {
+            batch.mark_sent(payload.clone(), range, state);
         }
     }
 
     /// The batches of a call were refused for good: to `refused` with them. Their reads go on in
     /// their places.
-    pub fn refuse_writes(&mut self, call: u64, mut refused: impl FnMut(Arc<Local>)) {
+    pub fn refuse_writes(&mut self, call: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
         for batch in &mut self.0 {
-            if matches!(batch.way, Way::Forwarded { call: one, .. } if one == call) {
+            if matches!(batch.state, BatchState::Forwarded { call: one, .. } if one == call) {
                 refused(batch.local.clone());
                 batch.local = Arc::new(batch.local.only_reads());
-                batch.data = Data::Commands(Vec::new());
-                batch.way = Way::Reads {
+                batch.data = BatchData::Commands(Vec::new());
+                batch.state = BatchState::Reads {
                     round: None,
                     index: None,
                 };
@@ -243,11 +253,15 @@ impl Queue {
 
     /// Takes out the batch with this number, which was met in the log, and the reads ahead of it,
     /// in order, to `reads`.
-    pub fn take(&mut self, number: u64, mut reads: impl FnMut(Arc<Local>)) -> Option<Arc<Local>> {
-        let place = self.0.iter().position(|batch| batch.number == number)?;
+    pub fn take(
+        &mut self,
+        number: u64,
+        mut reads: impl FnMut(Arc<BatchOrigin>),
+    ) -> Option<Arc<BatchOrigin>> {
+        let index = self.0.iter().position(|batch| batch.number == number)?;
         let mut others = Vec::new();
         let mut found = None;
-        for batch in self.0.drain(..=place) {
+        for batch in self.0.drain(..=index) {
             if batch.number == number {
                 found = Some(batch.local);
             } else if batch.is_reads() {
@@ -263,11 +277,11 @@ impl Queue {
     }
 
     /// Takes the reads at the front where they may run with `applied` applied.
-    pub fn pop_reads(&mut self, alone: bool, applied: u64) -> Option<Arc<Local>> {
-        let Way::Reads { index, .. } = self.0.front()?.way else {
+    pub fn pop_reads(&mut self, is_standalone: bool, applied: u64) -> Option<Arc<BatchOrigin>> {
+        let BatchState::Reads { index, .. } = self.0.front()?.state else {
             return None;
         };
-        if !alone && index.is_none_or(|index| index > applied) {
+        if !is_standalone && index.is_none_or(|index| index > applied) {
             return None;
         }
         self.0.pop_front().map(|batch| batch.local)
@@ -276,25 +290,25 @@ impl Queue {
     pub fn has_reads_without_round(&self) -> bool {
         self.0
             .iter()
-            .any(|batch| matches!(batch.way, Way::Reads { round: None, .. }))
+            .any(|batch| matches!(batch.state, BatchState::Reads { round: None, .. }))
     }
 
-    pub fn begin_round(&mut self, number: u64) {
+    pub fn start_round(&mut self, number: u64) {
         for batch in &mut self.0 {
-            if let Way::Reads { round, .. } = &mut batch.way {
+            if let BatchState::Reads { round, .. } = &mut batch.state {
                 round.get_or_insert(number);
             }
         }
     }
 
-    /// The round told `told`, or failed: then its reads wait for another.
-    pub fn end_round(&mut self, number: u64, told: Option<u64>) {
+    /// The round told `read_index`, or failed: then its reads wait for another.
+    pub fn end_round(&mut self, number: u64, read_index: Option<u64>) {
         for batch in &mut self.0 {
-            if let Way::Reads { round, index } = &mut batch.way
+            if let BatchState::Reads { round, index } = &mut batch.state
                 && *round == Some(number)
             {
-                *index = told;
-                if told.is_none() {
+                *index = read_index;
+                if read_index.is_none() {
                     *round = None;
                 }
             }
@@ -305,7 +319,7 @@ impl Queue {
     /// uncommitted entry, which the next leader's log does not reach.
     pub fn restart_reads(&mut self) {
         for batch in &mut self.0 {
-            if let Way::Reads { round, index } = &mut batch.way {
+            if let BatchState::Reads { round, index } = &mut batch.state {
                 (*round, *index) = (None, None);
             }
         }
@@ -313,13 +327,13 @@ impl Queue {
 
     /// An entry of `term` was applied: what may have been logged in an earlier one was not.
     /// Answers whether something waits again.
-    pub fn decide(&mut self, term: u64) -> bool {
+    pub fn resolve_in_doubt(&mut self, term: u64) -> bool {
         let mut any = false;
         for batch in &mut self.0 {
-            if let Way::Lost { term: lost } = batch.way
-                && lost < term
+            if let BatchState::InDoubt { term: sent_term } = batch.state
+                && sent_term < term
             {
-                batch.wait_again();
+                batch.requeue();
                 any = true;
             }
         }
@@ -329,9 +343,13 @@ impl Queue {
     /// Takes out every batch that was sent and has not come to its end.
     pub fn take_sent(&mut self, mut sent: impl FnMut(Batch)) {
         for batch in std::mem::take(&mut self.0) {
-            match batch.way {
-                Way::Waiting | Way::Reads { .. } | Way::Proxied { .. } => self.0.push_back(batch),
-                Way::Proposed(_) | Way::Forwarded { .. } | Way::Lost { .. } => sent(batch),
+            match batch.state {
+                BatchState::Waiting | BatchState::Reads { .. } | BatchState::Proxied { .. } => {
+                    self.0.push_back(batch)
+                }
+                BatchState::Proposed(_)
+                | BatchState::Forwarded { .. }
+                | BatchState::InDoubt { .. } => sent(batch),
             }
         }
     }

@@ -30,31 +30,31 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::checkpoint::{Feeder, SnapshotReader};
+use crate::checkpoint::{ChunkSink, SnapshotReader};
 use crate::clock;
+use crate::command::group_split::{ACQUIRE, RELEASE};
 use crate::command::handover::{AWAIT, FREEZE};
-use crate::command::partition::{ACQUIRE, RELEASE};
 use crate::command::{Rng, mutation};
 use crate::error::Unavailable;
 use crate::keyspace::OrderSlice;
-use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_AGAIN_MS, UNSYNCED_GRACE_MS};
+use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_RETRY_MS, UNSYNCED_GRACE_MS};
 use crate::log::Position;
 use crate::lua;
-use crate::node::raft_status::{Authority, Proposer, RaftStatus};
+use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{Split, group_of};
 use crate::rt::Parker;
-use crate::shard::{Delivery, Local, Part};
+use crate::shard::{BatchOrigin, Delivery, Part};
 
-use super::batching::calls;
+use super::batching::count_requests;
 use super::entry;
 use super::eviction::Eviction;
-use super::forward::{Foreign, ForeignAnswer, Forwarding, RelayCounts};
+use super::forward::{ForwardResponder, ForwardState, ForwardedBatch, SequencerCounts};
 use super::gate::Gate;
 use super::group_commit::GroupCommit;
 use super::leader_clock::LeaderClock;
 use super::proxied::ProxiedClients;
-use super::proxy::{Answers, Proxying};
-use super::queue::{Batch, Data, Queue, Way};
+use super::proxy::{ProxyReplies, Proxying};
+use super::queue::{Batch, BatchData, BatchState, Queue};
 use super::submission::Submission;
 
 /// Batches in, deliveries out. Lives on the Raft core; the group's applier and the core's main
@@ -71,26 +71,26 @@ pub struct State {
     /// What this node's cores handed over and what is not answered, in order.
     pub queue: Queue,
     /// What other nodes sent, for the next entry.
-    pub foreign: VecDeque<Foreign>,
+    pub forwarded: VecDeque<ForwardedBatch>,
     /// They go before this node's own into the next entry, where not both find room.
-    pub foreign_first: bool,
+    pub forwarded_first: bool,
     /// Entries proposed here, in order.
     pub proposals: VecDeque<Proposal>,
     /// The call to the leader under way, or about to be made.
-    pub forward: Forwarding,
+    pub forward: ForwardState,
     pub proxying: Option<Proxying>,
     /// The round for a read index under way, and when it began.
-    pub round: Option<(u64, u64)>,
+    pub read_round: Option<(u64, u64)>,
     /// What is delivered is no older than the first; than the second once this index is.
-    pub current: (u64, u64, u64),
+    pub freshness: (u64, u64, u64),
     /// After a refusal, by the leader or the group, and after a failed round, when to try again.
     pub send_after_ms: u64,
     pub round_after_ms: u64,
     /// When the last turn was.
-    pub turned_ms: u64,
+    pub polled_ms: u64,
     /// The write of the entry in flight has ended, and the next may follow while this one is
     /// replicated and applied.
-    pub write_ended: bool,
+    pub is_write_done: bool,
     pub group_commit: GroupCommit,
     /// Entries to a distant quorum are pipelined, which goes by the clock.
     pub pipelines: bool,
@@ -99,43 +99,43 @@ pub struct State {
     /// The next entry waits for more commands until then.
     pub collects_until: Option<Instant>,
     /// Something happened since [`Sequencer::propose`] last looked.
-    pub fresh: bool,
-    pub standing: RaftStatus,
+    pub needs_poll: bool,
+    pub raft_status: RaftStatus,
     /// When it was last looked at; 0: it is to be looked at anew.
-    pub looked_ms: u64,
+    pub status_polled_ms: u64,
     pub next_tag: u64,
     pub next_number: u64,
     pub next_delivery: u64,
     /// Place of the last entry delivered.
     pub position: Position,
     /// Index of the last entry of which nothing is to be delivered by itself, and when it was met.
-    pub(super) reached_index: u64,
-    pub large_ms: u64,
+    pub(super) fragment_index: u64,
+    pub fragment_ms: u64,
     /// When timeouts were last looked at.
     pub ticked_ms: u64,
     /// When the leader was last asked whether it runs a long script, and until when its yes holds.
-    pub leader_asked_ms: u64,
+    pub leader_polled_ms: u64,
     pub leader_busy_until_ms: u64,
     pub rng: Rng,
     /// For the main task to send: deliveries to every shard, refusals to the core they came from.
     pub outgoing: VecDeque<Outgoing>,
     /// Batches that were applied and whose replies wait for every voter, with their entries.
-    at_all: Vec<(Position, Arc<Local>)>,
+    awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
     /// The digest that the next entry is to ask for.
     pub digest_due: Option<OrderSlice>,
     /// Index of the last entry that had batches.
     written_index: u64,
     /// How full the memory is, and what may make room.
-    pub room: Eviction,
+    pub eviction: Eviction,
     /// Why this node cannot serve what needs its log or its state to be up to date.
-    pub trouble: Option<Unavailable>,
+    pub degraded: Option<Unavailable>,
     /// No leader can be elected, because a voter withholds its vote after a machine crash.
     pub(super) are_votes_withheld: bool,
     /// Until then, entries without a client's write are not synced.
     pub(super) unsynced_until_ms: u64,
     pub(super) leader_clock: LeaderClock,
     /// Batches sent to a leader; batches of other nodes that were proposed.
-    pub counts: RelayCounts,
+    pub counts: SequencerCounts,
     pub(super) gate: Gate,
 }
 
@@ -143,7 +143,7 @@ pub struct State {
 pub struct Proposal {
     pub tag: u64,
     pub term: u64,
-    pub foreign: Vec<Rc<ForeignAnswer>>,
+    pub responders: Vec<Rc<ForwardResponder>>,
 }
 
 /// What leaves the sequencer.
@@ -151,12 +151,12 @@ pub enum Outgoing {
     /// To the shards that need it.
     Deliver(Arc<Delivery>),
     /// To the core that the batch came from.
-    Refuse(Arc<Local>, Unavailable),
+    Refuse(Arc<BatchOrigin>, Unavailable),
     /// To the core that the batch came from: its replies may leave, or whether every voter has it
     /// is not known.
-    Release(Arc<Local>, bool),
+    Release(Arc<BatchOrigin>, bool),
     /// To the core that the batch came from: the leader has answered it.
-    Answer(Arc<Local>, Arc<Answers>),
+    Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
 }
 
 /// Queues the outcome of a batch ahead of the deliveries that hold no batch of this node. A lagging node always has a
@@ -164,7 +164,7 @@ pub enum Outgoing {
 pub(super) fn push_outcome(outgoing: &mut VecDeque<Outgoing>, outcome: Outgoing) {
     let last_local = outgoing.iter().rposition(|queued| match queued {
         Outgoing::Deliver(delivery) => delivery.parts.iter().any(|part| part.local.is_some()),
-        Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Answer(..) => true,
+        Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => true,
     });
     outgoing.insert(last_local.map_or(0, |index| index + 1), outcome);
 }
@@ -182,24 +182,24 @@ impl Sequencer {
 
     /// Takes a core's batch. [`Sequencer::propose`] sends on what was taken.
     pub fn submit(&self, submission: Submission) {
-        let now_ms = clock::steady_ms();
+        let now_ms = clock::monotonic_ms();
         self.state.borrow_mut().submit(submission, now_ms);
     }
 
     /// Proposes what waits, as far as entries may be in flight, or prepares a call to the leader.
     /// Answers whether it proposed.
     pub fn propose(&self, group: &impl Proposer, now_ms: u64) -> bool {
-        self.state.borrow_mut().turn(group, now_ms)
+        self.state.borrow_mut().poll(group, now_ms)
     }
 
     /// A write of the log has ended.
-    pub fn write_ended(&self) {
+    pub fn on_log_write_done(&self) {
         let mut state = self.state.borrow_mut();
         state.group_commit.written(Instant::now());
-        let alone = state.standing.authority == Authority::Alone;
-        let may_follow = alone || !state.group_commit.waits_for_commit();
-        state.write_ended = may_follow && !state.proposals.is_empty();
-        state.fresh |= state.write_ended;
+        let is_standalone = state.raft_status.role == RaftRole::Standalone;
+        let may_follow = is_standalone || !state.group_commit.waits_for_commit();
+        state.is_write_done = may_follow && !state.proposals.is_empty();
+        state.needs_poll |= state.is_write_done;
     }
 
     /// The group committed an entry.
@@ -210,10 +210,10 @@ impl Sequencer {
 
     /// The log was applied up to here, which is within what takes several entries: what comes with the last
     /// of them is on its way.
-    pub fn reached(&self, position: Position) {
+    pub fn on_fragment(&self, position: Position) {
         self.state
             .borrow_mut()
-            .reached(position, clock::steady_ms());
+            .on_fragment(position, clock::monotonic_ms());
         self.parker.notify();
     }
 
@@ -240,7 +240,7 @@ impl Sequencer {
         if split.is_fork {
             state.leave_group();
         }
-        state.looked_ms = 0;
+        state.status_polled_ms = 0;
         // The command reads neither the time nor the seed.
         let now_ms = state.leader_clock.now_ms();
         state.committed(position, None, writer.seal(now_ms, 0));
@@ -249,13 +249,13 @@ impl Sequencer {
     }
 
     /// Has every shard capture its keyspace as it is at this position.
-    pub fn capture(&self, feeder: Feeder) {
+    pub fn capture(&self, sink: ChunkSink) {
         let mut state = self.state.borrow_mut();
         state.deliver(None, Bytes::new(), Vec::new());
         if let Some(Outgoing::Deliver(delivery)) = state.outgoing.back_mut()
             && let Some(delivery) = Arc::get_mut(delivery)
         {
-            delivery.capture = Some(feeder);
+            delivery.capture = Some(sink);
         }
         drop(state);
         self.parker.notify();
@@ -264,44 +264,44 @@ impl Sequencer {
     /// Has every shard replace its keyspace by its part of a checkpoint of the state at `position`.
     /// What is committed from here on stands behind it. A batch that was sent may be in the part
     /// of the log that is not met here: its outcome is uncertain.
-    pub fn replace(&self, position: Position, supply: Arc<SnapshotReader>) {
+    pub fn replace(&self, position: Position, reader: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
         if group_of(position.term) != group_of(state.position.term) {
             state.leave_group();
         }
-        state.pass_over(position);
+        state.skip_to(position);
         state.deliver(None, Bytes::new(), Vec::new());
         if let Some(Outgoing::Deliver(delivery)) = state.outgoing.back_mut()
             && let Some(delivery) = Arc::get_mut(delivery)
         {
-            delivery.replace = Some(supply);
+            delivery.replace = Some(reader);
         }
         state.deliver_reads();
-        state.fresh = true;
+        state.needs_poll = true;
         drop(state);
         self.parker.notify();
     }
 
     /// Batches that were applied since the last call and whose replies wait for every voter, with
     /// their entries. To be followed by [`Sequencer::release`] for each.
-    pub fn take_at_all(&self) -> Vec<(Position, Arc<Local>)> {
-        std::mem::take(&mut self.state.borrow_mut().at_all)
+    pub fn take_awaiting_all_voters(&self) -> Vec<(Position, Arc<BatchOrigin>)> {
+        std::mem::take(&mut self.state.borrow_mut().awaiting_all_voters)
     }
 
-    /// Lets the replies of a batch leave; where it is not `known` whether every voter has it, with
+    /// Lets the replies of a batch leave; where it is not `is_acked` whether every voter has it, with
     /// an error that says so.
-    pub fn release(&self, local: Arc<Local>, known: bool) {
-        let released = Outgoing::Release(local, known);
+    pub fn release(&self, local: Arc<BatchOrigin>, is_acked: bool) {
+        let released = Outgoing::Release(local, is_acked);
         push_outcome(&mut self.state.borrow_mut().outgoing, released);
         self.parker.notify();
     }
 
     /// Has the next entry ask for the digest of a slice; where none is proposed soon, one is made
     /// for that.
-    pub fn ask_digest(&self, slice: OrderSlice) {
+    pub fn request_digest(&self, slice: OrderSlice) {
         let mut state = self.state.borrow_mut();
         state.digest_due = Some(slice);
-        state.fresh = true;
+        state.needs_poll = true;
         drop(state);
         self.parker.notify();
     }
@@ -312,23 +312,23 @@ impl Sequencer {
     }
 
     /// Whether the main task keeps up with what is to be sent.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.state.borrow().outgoing.len() < DELIVERIES_WAITING_MAX
     }
 
     /// The group will not commit a proposal, or cannot tell.
-    pub fn failed(&self, tag: u64, why: &Unavailable) {
-        self.state.borrow_mut().failed(tag, why);
+    pub fn failed(&self, tag: u64, reason: &Unavailable) {
+        self.state.borrow_mut().failed(tag, reason);
         self.parker.notify();
     }
 
-    /// Answers what has waited for too long, or in vain: `trouble` says why. About ten times a second.
-    pub fn give_up(&self, trouble: Option<Unavailable>, are_votes_withheld: bool) {
+    /// Answers what has waited for too long, or in vain: `degraded` says why. About ten times a second.
+    pub fn check_timeouts(&self, degraded: Option<Unavailable>, are_votes_withheld: bool) {
         let mut state = self.state.borrow_mut();
-        (state.trouble, state.are_votes_withheld) = (trouble, are_votes_withheld);
-        let now_ms = clock::steady_ms();
-        state.excuse_scripts(lua::is_busy(), now_ms);
-        state.give_up(now_ms);
+        (state.degraded, state.are_votes_withheld) = (degraded, are_votes_withheld);
+        let now_ms = clock::monotonic_ms();
+        state.discount_script_time(lua::is_busy(), now_ms);
+        state.check_timeouts(now_ms);
     }
 
     /// The next thing for the main task to send.
@@ -339,7 +339,7 @@ impl Sequencer {
     /// Whether something waits to be sent or could be proposed.
     pub fn has_work(&self) -> bool {
         let state = self.state.borrow();
-        !state.outgoing.is_empty() || state.fresh || state.has_collected()
+        !state.outgoing.is_empty() || state.needs_poll || state.is_commit_delay_over()
     }
 
     /// Whether a proposal is on its way.
@@ -354,20 +354,20 @@ impl Sequencer {
 
     /// How this node stood when it was last looked at, and the moment that what it has delivered is
     /// no older than; 0 where there was none.
-    pub fn standing(&self) -> (RaftStatus, u64) {
+    pub fn raft_status(&self) -> (RaftStatus, u64) {
         let state = self.state.borrow();
-        (state.standing, state.current.0)
+        (state.raft_status, state.freshness.0)
     }
 
-    pub fn counts(&self) -> RelayCounts {
+    pub fn counts(&self) -> SequencerCounts {
         self.state.borrow().counts
     }
 
     /// Begins behind a checkpoint.
-    pub fn begin_at(&self, position: Position) {
+    pub fn start_at(&self, position: Position) {
         let mut state = self.state.borrow_mut();
         state.position = position;
-        state.decide(position.term);
+        state.resolve_in_doubt(position.term);
     }
 }
 
@@ -376,46 +376,46 @@ impl State {
         State {
             node,
             queue: Queue::default(),
-            foreign: VecDeque::new(),
-            foreign_first: false,
+            forwarded: VecDeque::new(),
+            forwarded_first: false,
             proposals: VecDeque::new(),
-            forward: Forwarding::Idle,
+            forward: ForwardState::Idle,
             proxying: None,
-            round: None,
-            current: (0, 0, u64::MAX),
+            read_round: None,
+            freshness: (0, 0, u64::MAX),
             send_after_ms: 0,
             round_after_ms: 0,
-            turned_ms: 0,
-            write_ended: false,
+            polled_ms: 0,
+            is_write_done: false,
             group_commit: GroupCommit::default(),
             pipelines: true,
             proposed_after: 0,
             collects_until: None,
             gate: Gate::Open,
-            fresh: false,
-            standing: RaftStatus::default(),
-            looked_ms: 0,
+            needs_poll: false,
+            raft_status: RaftStatus::default(),
+            status_polled_ms: 0,
             next_tag: 0,
             // Far from where any other start began, whatever the clock says.
             next_number: rand::random::<u64>() >> 1,
             next_delivery: 1,
             position: Position::default(),
-            reached_index: 0,
-            large_ms: 0,
+            fragment_index: 0,
+            fragment_ms: 0,
             ticked_ms: 0,
-            leader_asked_ms: 0,
+            leader_polled_ms: 0,
             leader_busy_until_ms: 0,
             rng: Rng::new(clock::now_us()),
             outgoing: VecDeque::new(),
-            at_all: Vec::new(),
+            awaiting_all_voters: Vec::new(),
             digest_due: None,
             written_index: 0,
-            room: Eviction::default(),
-            trouble: None,
+            eviction: Eviction::default(),
+            degraded: None,
             are_votes_withheld: false,
             unsynced_until_ms: 0,
             leader_clock: LeaderClock::default(),
-            counts: RelayCounts::default(),
+            counts: SequencerCounts::default(),
         }
     }
 
@@ -428,23 +428,23 @@ impl State {
         }
     }
 
-    pub fn number(&mut self) -> u64 {
+    pub fn allocate_number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
 
     pub fn submit(&mut self, mut submission: Submission, now_ms: u64) {
-        if submission.at_once {
+        if submission.is_immediate {
             return self.deliver(None, Bytes::new(), vec![reads_part(submission.local)]);
         }
-        let number = self.number();
-        let way = if submission.commands.is_empty() {
-            Way::Reads {
+        let number = self.allocate_number();
+        let state = if submission.commands.is_empty() {
+            BatchState::Reads {
                 round: None,
                 index: None,
             }
         } else {
-            Way::Waiting
+            BatchState::Waiting
         };
         if !submission.sync && !submission.commands.is_empty() {
             match submission.is_internal() {
@@ -455,14 +455,14 @@ impl State {
         }
         self.queue.push(Batch {
             number,
-            data: Data::Commands(submission.commands),
+            data: BatchData::Commands(submission.commands),
             local: Arc::new(submission.local),
             sync: submission.sync,
-            since_ms: now_ms,
-            excused_ms: 0,
-            way,
+            submitted_ms: now_ms,
+            script_wait_ms: 0,
+            state,
         });
-        self.fresh = true;
+        self.needs_poll = true;
     }
 
     /// Whether an entry without a client's write is synced. If it were not, a machine crash could lose it after
@@ -471,42 +471,42 @@ impl State {
         now_ms >= self.unsynced_until_ms
     }
 
-    pub fn look(&mut self, standing: RaftStatus) {
-        if self.standing != standing {
-            if standing.term > self.standing.term {
-                self.leave_term();
+    pub fn set_raft_status(&mut self, raft_status: RaftStatus) {
+        if self.raft_status != raft_status {
+            if raft_status.term > self.raft_status.term {
+                self.on_new_term();
             }
-            if standing.term > self.standing.term || standing.leads() {
+            if raft_status.term > self.raft_status.term || raft_status.leads() {
                 self.leader_clock = LeaderClock::default();
-            } else if standing.authority == Authority::Lost {
-                self.leader_clock.forget_skew();
+            } else if raft_status.role == RaftRole::Leaderless {
+                self.leader_clock.reset_skew();
             }
-            self.standing = standing;
-            self.room.forget();
-            self.fresh = true;
+            self.raft_status = raft_status;
+            self.eviction.clear_candidates();
+            self.needs_poll = true;
             self.send_after_ms = 0;
             self.round_after_ms = 0;
         }
     }
 
-    pub fn turn(&mut self, group: &impl Proposer, now_ms: u64) -> bool {
-        self.turned_ms = now_ms;
-        if self.looked_ms != now_ms {
-            self.looked_ms = now_ms;
-            self.look(group.standing());
+    pub fn poll(&mut self, group: &impl Proposer, now_ms: u64) -> bool {
+        self.polled_ms = now_ms;
+        if self.status_polled_ms != now_ms {
+            self.status_polled_ms = now_ms;
+            self.set_raft_status(group.raft_status());
         }
-        if !std::mem::take(&mut self.fresh) && !self.has_collected() {
+        if !std::mem::take(&mut self.needs_poll) && !self.is_commit_delay_over() {
             return false;
         }
         self.collects_until = None;
-        let alone = self.standing.authority == Authority::Alone;
-        let proposed = if alone && matches!(self.trouble, Some(Unavailable::NoRoom(_))) {
+        let is_standalone = self.raft_status.role == RaftRole::Standalone;
+        let proposed = if is_standalone && matches!(self.degraded, Some(Unavailable::DiskFull(_))) {
             // What is not in the log's queue yet can be refused for certain.
             false
-        } else if self.standing.leads() || self.standing.authority == Authority::Down {
+        } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
         } else {
-            self.refuse_foreign();
+            self.reject_forwarded();
             self.prepare_forward(now_ms);
             false
         };
@@ -519,18 +519,18 @@ impl State {
         match entry::parts(&payload) {
             Some(found) => {
                 parts.reserve(found.len());
-                for (name, commands) in found {
-                    if name.node == entry::DIGEST_NODE {
-                        digest = OrderSlice::of_code(name.number);
+                for (id, commands) in found {
+                    if id.node == entry::DIGEST_NODE {
+                        digest = OrderSlice::of_code(id.number);
                         continue;
                     }
-                    let local = if name.node == self.node {
-                        let before = |local| parts.push(reads_part_of(local));
-                        let local = self.queue.take(name.number, before);
+                    let local = if id.node == self.node {
+                        let on_reads = |local| parts.push(reads_part_of(local));
+                        let local = self.queue.take(id.number, on_reads);
                         answered += local.as_ref().map_or(0, |local| local.callers.len());
-                        let waits = local.iter().filter(|local| local.all);
-                        let waits = waits.map(|local| (position, local.clone()));
-                        self.at_all.extend(waits);
+                        let awaiting = local.iter().filter(|local| local.all);
+                        let awaiting = awaiting.map(|local| (position, local.clone()));
+                        self.awaiting_all_voters.extend(awaiting);
                         local
                     } else {
                         None
@@ -544,12 +544,12 @@ impl State {
         if let Some(tag) = tag
             && let Some(proposal) = self.take_proposal(tag)
         {
-            answered += calls(proposal.foreign.iter());
+            answered += count_requests(proposal.responders.iter());
             proposal
-                .foreign
+                .responders
                 .iter()
-                .for_each(|answer| answer.end(Ok(())));
-            if self.standing.authority != Authority::Alone {
+                .for_each(|responder| responder.complete(Ok(())));
+            if self.raft_status.role != RaftRole::Standalone {
                 let commands = answered + self.commands_waiting();
                 self.group_commit.collect(commands, Instant::now());
             }
@@ -563,41 +563,41 @@ impl State {
         {
             delivery.digest = digest;
         }
-        self.decide(position.term);
+        self.resolve_in_doubt(position.term);
         self.deliver_reads();
-        self.fresh = true;
+        self.needs_poll = true;
     }
 
     pub fn skipped(&mut self, position: Position) {
         self.position = position;
-        self.looked_ms = 0;
-        self.decide(position.term);
+        self.status_polled_ms = 0;
+        self.resolve_in_doubt(position.term);
         self.deliver_reads();
     }
 
     /// The log goes on as that of a new group. A read index of the old one says nothing about it.
     fn leave_group(&mut self) {
-        (self.round, self.current) = (None, (0, 0, u64::MAX));
+        (self.read_round, self.freshness) = (None, (0, 0, u64::MAX));
         self.queue.restart_reads();
     }
 
-    fn reached(&mut self, position: Position, now_ms: u64) {
-        self.reached_index = position.index;
-        self.large_ms = now_ms;
-        self.decide(position.term);
+    fn on_fragment(&mut self, position: Position, now_ms: u64) {
+        self.fragment_index = position.index;
+        self.fragment_ms = now_ms;
+        self.resolve_in_doubt(position.term);
         self.deliver_reads();
     }
 
     fn take_proposal(&mut self, tag: u64) -> Option<Proposal> {
-        let place = self.proposals.iter().position(|one| one.tag == tag)?;
-        self.write_ended = false;
-        self.room.ended(tag);
-        self.group_commit.ended(tag, Instant::now());
-        self.proposals.remove(place)
+        let index = self.proposals.iter().position(|one| one.tag == tag)?;
+        self.is_write_done = false;
+        self.eviction.on_entry_done(tag);
+        self.group_commit.on_entry_done(tag, Instant::now());
+        self.proposals.remove(index)
     }
 
     /// Entries up to `position` will not be met: what was sent may be among them.
-    pub fn pass_over(&mut self, position: Position) {
+    pub fn skip_to(&mut self, position: Position) {
         self.position = position;
         let outgoing = &mut self.outgoing;
         self.queue.take_sent(|batch| {
@@ -607,44 +607,47 @@ impl State {
     }
 
     /// What is lost since before `term` is not in the log: it may be sent again.
-    pub fn decide(&mut self, term: u64) {
-        if self.queue.decide(term) {
-            self.fresh = true;
+    pub fn resolve_in_doubt(&mut self, term: u64) {
+        if self.queue.resolve_in_doubt(term) {
+            self.needs_poll = true;
         }
     }
 
-    pub fn failed(&mut self, tag: u64, why: &Unavailable) {
+    pub fn failed(&mut self, tag: u64, reason: &Unavailable) {
         let Some(proposal) = self.take_proposal(tag) else {
             return;
         };
         self.counts.failed += 1;
-        self.fresh = true;
-        self.looked_ms = 0;
+        self.needs_poll = true;
+        self.status_polled_ms = 0;
         // Alone, nobody else can tell how it ended.
-        let alone = self.standing.authority == Authority::Alone && *why == Unavailable::Uncertain;
-        let stopped = alone || matches!(why, Unavailable::Poisoned(_) | Unavailable::Stopping);
+        let is_standalone =
+            self.raft_status.role == RaftRole::Standalone && *reason == Unavailable::Uncertain;
+        let stopped =
+            is_standalone || matches!(reason, Unavailable::Poisoned(_) | Unavailable::Stopping);
         for batch in self.queue.iter_mut() {
-            if batch.way == Way::Proposed(tag) {
-                match why {
+            if batch.state == BatchState::Proposed(tag) {
+                match reason {
                     Unavailable::Uncertain => {
-                        batch.way = Way::Lost {
+                        batch.state = BatchState::InDoubt {
                             term: proposal.term,
                         }
                     }
-                    _ => batch.wait_again(),
+                    _ => batch.requeue(),
                 }
             }
         }
-        self.decide(self.position.term);
+        self.resolve_in_doubt(self.position.term);
         // Where another leads by now it is asked at once.
-        if why.is_refusal() && self.standing.leads() && self.standing.term == proposal.term {
-            self.send_after_ms = self.turned_ms + FORWARD_AGAIN_MS;
+        if reason.is_refusal() && self.raft_status.leads() && self.raft_status.term == proposal.term
+        {
+            self.send_after_ms = self.polled_ms + FORWARD_RETRY_MS;
         }
         if stopped {
-            self.refuse_all(why);
+            self.refuse_all(reason);
         }
-        for answer in proposal.foreign {
-            answer.end(Err(why.clone()));
+        for responder in proposal.responders {
+            responder.complete(Err(reason.clone()));
         }
         self.deliver_reads();
     }
@@ -653,16 +656,16 @@ impl State {
 impl State {
     /// Delivers the reads at the front of the queue that may run.
     pub fn deliver_reads(&mut self) {
-        let index = self.position.index.max(self.reached_index);
-        if index >= self.current.2 {
-            self.current = (self.current.1, 0, u64::MAX);
+        let index = self.position.index.max(self.fragment_index);
+        if index >= self.freshness.2 {
+            self.freshness = (self.freshness.1, 0, u64::MAX);
         }
         if self.is_held() {
             return;
         }
-        let alone = self.standing.authority == Authority::Alone;
+        let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let mut parts = Vec::new();
-        while let Some(local) = self.queue.pop_reads(alone, index) {
+        while let Some(local) = self.queue.pop_reads(is_standalone, index) {
             parts.push(reads_part_of(local));
         }
         if !parts.is_empty() {
@@ -675,8 +678,8 @@ impl State {
         let (now_ms, seed) = match position {
             Some(position) => {
                 self.position = position;
-                let stamps = entry::stamps(&payload);
-                if position.term == self.standing.term {
+                let stamps = entry::time_and_seed(&payload);
+                if position.term == self.raft_status.term {
                     self.leader_clock.observe_entry(stamps.0);
                 }
                 stamps
@@ -702,10 +705,10 @@ impl State {
     }
 }
 
-pub(super) fn reads_part(local: Local) -> Part {
+pub(super) fn reads_part(local: BatchOrigin) -> Part {
     reads_part_of(Arc::new(local))
 }
 
-pub(super) fn reads_part_of(local: Arc<Local>) -> Part {
+pub(super) fn reads_part_of(local: Arc<BatchOrigin>) -> Part {
     Part::new(0..0, Some(local))
 }

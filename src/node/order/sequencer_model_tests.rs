@@ -9,14 +9,14 @@ use futures::channel::oneshot;
 
 use crate::command::Rng;
 use crate::error::Unavailable;
-use crate::limits::{BATCH_PATIENCE_MS, ENTRY_BYTES_SOFT};
+use crate::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::log::Position;
 use crate::node::order::submission::Submission;
-use crate::node::raft_status::{Authority, Proposer, RaftStatus};
-use crate::shard::Local;
+use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
+use crate::shard::BatchOrigin;
 
 use super::entry::{self, HEAD_BYTES};
-use super::forward::{Foreign, ForeignAnswer, Forward, Forwarded};
+use super::forward::{ForwardCall, ForwardOutcome, ForwardResponder, ForwardedBatch};
 use super::sequencer::{Outgoing, State};
 
 const NODES: usize = 3;
@@ -26,15 +26,15 @@ const LARGE_EVERY: u64 = 25;
 
 /// What a node's group takes, and how the node believes to stand.
 struct Group {
-    standing: Cell<RaftStatus>,
-    taken: RefCell<Vec<(u64, Bytes)>>,
+    raft_status: Cell<RaftStatus>,
+    accepted: RefCell<Vec<(u64, Bytes)>>,
     /// It hands the lead over, or tries to: nothing is taken.
-    handing_over: Cell<bool>,
+    is_transferring: Cell<bool>,
 }
 
 impl Proposer for Group {
-    fn standing(&self) -> RaftStatus {
-        self.standing.get()
+    fn raft_status(&self) -> RaftStatus {
+        self.raft_status.get()
     }
 
     fn last_index(&self) -> u64 {
@@ -43,10 +43,10 @@ impl Proposer for Group {
 
     fn propose(&self, term: u64, tag: u64, payload: Bytes, _sync: bool) -> Result<(), Unavailable> {
         // Logged in that term, or not at all: the node may not have looked since it heard of another.
-        if self.handing_over.get() || term != self.standing.get().term {
+        if self.is_transferring.get() || term != self.raft_status.get().term {
             return Err(Unavailable::NoLeader);
         }
-        self.taken.borrow_mut().push((tag, payload));
+        self.accepted.borrow_mut().push((tag, payload));
         Ok(())
     }
 }
@@ -65,23 +65,23 @@ struct Node {
     /// Entries of the log that it has applied.
     applied: usize,
     /// Own entries that were overtaken by another leader and that it has not heard of.
-    overtaken: Vec<u64>,
+    superseded: Vec<u64>,
 }
 
 /// A call on its way to a leader, or its answer on its way back.
 enum Call {
-    To(usize, usize, Forward),
-    Answer(usize, u64, oneshot::Receiver<Result<(), Unavailable>>),
+    Request(usize, usize, ForwardCall),
+    Response(usize, u64, oneshot::Receiver<Result<(), Unavailable>>),
 }
 
 /// What was handed over as number `origin` of a node.
-struct Handed {
+struct Submitted {
     node: usize,
     reads: bool,
     /// Committed entries when it was handed over.
     committed: usize,
     /// How it was answered: applied or read at this many entries, or refused.
-    end: Option<Result<usize, Unavailable>>,
+    outcome: Option<Result<usize, Unavailable>>,
 }
 
 struct World {
@@ -93,11 +93,11 @@ struct World {
     leader: usize,
     term: u64,
     /// Entries of the leader that are not committed.
-    open: VecDeque<Proposal>,
+    uncommitted: VecDeque<Proposal>,
     nodes: Vec<Node>,
     calls: Vec<Call>,
     rounds: Vec<(usize, u64)>,
-    handed: Vec<Handed>,
+    submitted: Vec<Submitted>,
 }
 
 impl World {
@@ -105,12 +105,12 @@ impl World {
         let node = |id: usize| Node {
             state: State::unpipelined(id as u64 + 1),
             group: Group {
-                standing: Cell::default(),
-                taken: RefCell::default(),
-                handing_over: Cell::default(),
+                raft_status: Cell::default(),
+                accepted: RefCell::default(),
+                is_transferring: Cell::default(),
             },
             applied: 0,
-            overtaken: Vec::new(),
+            superseded: Vec::new(),
         };
         let mut world = World {
             rng: Rng::new(seed),
@@ -119,38 +119,41 @@ impl World {
             log: Vec::new(),
             leader: 0,
             term: 0,
-            open: VecDeque::new(),
+            uncommitted: VecDeque::new(),
             nodes: (0..NODES).map(node).collect(),
             calls: Vec::new(),
             rounds: Vec::new(),
-            handed: Vec::new(),
+            submitted: Vec::new(),
         };
         world.elect();
         world
     }
 
-    fn below(&mut self, bound: usize) -> usize {
+    fn random_below(&mut self, bound: usize) -> usize {
         (self.rng.number() % bound as u64) as usize
     }
 
     /// Another node leads. It has some of what the last one had not committed.
     fn elect(&mut self) {
-        let kept = self.below(self.open.len() + 1);
-        for (place, entry) in std::mem::take(&mut self.open).into_iter().enumerate() {
+        let survivors = self.random_below(self.uncommitted.len() + 1);
+        for (position, entry) in std::mem::take(&mut self.uncommitted)
+            .into_iter()
+            .enumerate()
+        {
             if let Some((node, tag)) = entry.proposer {
-                self.nodes[node].overtaken.push(tag);
+                self.nodes[node].superseded.push(tag);
             }
-            if place < kept {
+            if position < survivors {
                 self.log.push(Proposal {
                     proposer: None,
                     ..entry
                 });
             }
         }
-        self.leader = self.below(NODES);
+        self.leader = self.random_below(NODES);
         self.term += 1;
         for node in &self.nodes {
-            node.group.handing_over.set(false);
+            node.group.is_transferring.set(false);
         }
         self.log.push(Proposal {
             term: self.term,
@@ -159,49 +162,49 @@ impl World {
         });
         for node in 0..NODES {
             // The others hear of it sooner or later.
-            if node == self.leader || self.below(2) == 0 {
-                self.hear(node);
+            if node == self.leader || self.random_below(2) == 0 {
+                self.learn_leader(node);
             }
         }
     }
 
-    fn hear(&mut self, node: usize) {
-        let authority = if node == self.leader {
-            Authority::Leader { has_quorum: true }
+    fn learn_leader(&mut self, node: usize) {
+        let role = if node == self.leader {
+            RaftRole::Leader { has_quorum: true }
         } else {
-            Authority::Follower {
+            RaftRole::Follower {
                 leader: self.leader as u64 + 1,
             }
         };
         let term = self.term;
         self.nodes[node]
             .group
-            .standing
-            .set(RaftStatus { term, authority });
-        for tag in std::mem::take(&mut self.nodes[node].overtaken) {
+            .raft_status
+            .set(RaftStatus { term, role });
+        for tag in std::mem::take(&mut self.nodes[node].superseded) {
             self.nodes[node].state.failed(tag, &Unavailable::Uncertain);
         }
     }
 
     fn submit(&mut self) {
-        let (node, reads) = (self.below(NODES), self.below(3) == 0);
+        let (node, reads) = (self.random_below(NODES), self.random_below(3) == 0);
         let mut commands = Vec::new();
         if !reads {
             commands.resize(HEAD_BYTES, 0);
-            commands.extend((self.handed.len() as u64).to_le_bytes());
-            if self.is_large && self.below(6) == 0 {
+            commands.extend((self.submitted.len() as u64).to_le_bytes());
+            if self.is_large && self.random_below(6) == 0 {
                 commands.resize(ENTRY_BYTES_SOFT / 3, 0);
             }
         }
-        let local = Local {
-            origin: self.handed.len(),
-            ..Local::default()
+        let local = BatchOrigin {
+            origin: self.submitted.len(),
+            ..BatchOrigin::default()
         };
-        self.handed.push(Handed {
+        self.submitted.push(Submitted {
             node,
             reads,
             committed: self.log.len(),
-            end: None,
+            outcome: None,
         });
         let submission = Submission {
             commands,
@@ -212,36 +215,36 @@ impl World {
     }
 
     /// One node's turn.
-    fn turn(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
-        node.state.turn(&node.group, self.now_ms);
-        for (tag, payload) in node.group.taken.take() {
-            let standing = node.group.standing.get();
-            if at == self.leader && standing.term == self.term {
-                self.open.push_back(Proposal {
+    fn poll(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
+        node.state.poll(&node.group, self.now_ms);
+        for (tag, payload) in node.group.accepted.take() {
+            let raft_status = node.group.raft_status.get();
+            if node_index == self.leader && raft_status.term == self.term {
+                self.uncommitted.push_back(Proposal {
                     term: self.term,
-                    proposer: Some((at, tag)),
+                    proposer: Some((node_index, tag)),
                     payload,
                 });
             } else {
                 // It does not lead any more: its group refuses, or logs what will be overtaken.
-                node.overtaken.push(tag);
+                node.superseded.push(tag);
             }
         }
         if let Some(forward) = node.state.take_forward() {
             let leader = forward.leader as usize - 1;
-            self.calls.push(Call::To(at, leader, forward));
+            self.calls.push(Call::Request(node_index, leader, forward));
         }
-        if let Some(round) = node.state.take_round(self.now_ms) {
-            self.rounds.push((at, round));
+        if let Some(round) = node.state.start_read_round(self.now_ms) {
+            self.rounds.push((node_index, round));
         }
-        self.collect(at);
+        self.collect(node_index);
     }
 
     /// Takes note of what a node has answered.
-    fn collect(&mut self, at: usize) {
+    fn collect(&mut self, node_index: usize) {
         let mut applied_now = Vec::new();
-        for outgoing in self.nodes[at].state.outgoing.drain(..) {
+        for outgoing in self.nodes[node_index].state.outgoing.drain(..) {
             match outgoing {
                 Outgoing::Deliver(delivery) => {
                     let locals = delivery.parts.iter().flat_map(|part| &part.local);
@@ -249,20 +252,20 @@ impl World {
                     applied_now.extend(locals.map(|local| (local.origin, Ok(index))));
                 }
                 Outgoing::Release(..) => panic!("nothing is written at `all` here"),
-                Outgoing::Answer(..) => panic!("every node serves for itself here"),
-                Outgoing::Refuse(local, why) => applied_now.push((local.origin, Err(why))),
+                Outgoing::Replies(..) => panic!("every node serves for itself here"),
+                Outgoing::Refuse(local, reason) => applied_now.push((local.origin, Err(reason))),
             }
         }
-        for (origin, end) in applied_now {
-            let handed = &mut self.handed[origin];
-            assert_eq!(handed.node, at);
-            assert!(handed.end.is_none(), "{origin} was answered twice");
-            handed.end = Some(end);
+        for (origin, outcome) in applied_now {
+            let submitted = &mut self.submitted[origin];
+            assert_eq!(submitted.node, node_index);
+            assert!(submitted.outcome.is_none(), "{origin} was answered twice");
+            submitted.outcome = Some(outcome);
         }
     }
 
-    fn apply(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
+    fn apply(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         let Some(entry) = self.log.get(node.applied) else {
             return;
         };
@@ -275,63 +278,66 @@ impl World {
         if entry.payload.is_empty() {
             node.state.skipped(position);
         } else {
-            let own = entry.proposer.filter(|(proposer, _)| *proposer == at);
+            let own = entry
+                .proposer
+                .filter(|(proposer, _)| *proposer == node_index);
             let tag = own.map(|(_, tag)| tag);
             node.state.committed(position, tag, entry.payload.clone());
         }
-        self.collect(at);
+        self.collect(node_index);
     }
 
-    fn carry(&mut self) {
+    fn deliver_call(&mut self) {
         if self.calls.is_empty() {
             return;
         }
-        let place = self.below(self.calls.len());
-        let lost = self.below(6);
-        match self.calls.swap_remove(place) {
-            Call::To(from, _, forward) if lost == 0 => {
-                let result = if self.below(2) == 0 {
-                    Forwarded::Refused
+        let position = self.random_below(self.calls.len());
+        let lost = self.random_below(6);
+        match self.calls.swap_remove(position) {
+            Call::Request(from, _, forward) if lost == 0 => {
+                let result = if self.random_below(2) == 0 {
+                    ForwardOutcome::Refused
                 } else {
-                    Forwarded::Unknown
+                    ForwardOutcome::Unknown
                 };
                 let state = &mut self.nodes[from].state;
-                state.forward_ended(forward.call, &result, self.now_ms);
+                state.on_forward_done(forward.call, &result, self.now_ms);
             }
-            Call::To(from, to, forward) => {
+            Call::Request(from, to, forward) => {
                 let leads = matches!(
-                    self.nodes[to].group.standing.get().authority,
-                    Authority::Leader { .. }
+                    self.nodes[to].group.raft_status.get().role,
+                    RaftRole::Leader { .. }
                 );
                 if !leads {
                     let state = &mut self.nodes[from].state;
-                    state.forward_ended(forward.call, &Forwarded::Refused, self.now_ms);
+                    state.on_forward_done(forward.call, &ForwardOutcome::Refused, self.now_ms);
                     return;
                 }
                 let parts = entry::parts(&forward.batches).unwrap();
-                let (sender, ended) = oneshot::channel();
-                let answer = ForeignAnswer::new(sender, parts.len());
-                for (name, range) in parts {
-                    self.nodes[to].state.submit_foreign(Foreign {
-                        name,
+                let (sender, receiver) = oneshot::channel();
+                let responder = ForwardResponder::new(sender, parts.len());
+                for (id, range) in parts {
+                    self.nodes[to].state.submit_forwarded(ForwardedBatch {
+                        id,
                         commands: forward.batches.slice(range),
                         sync: false,
                         term: forward.term,
-                        answer: answer.clone(),
+                        responder: responder.clone(),
                     });
                 }
-                self.calls.push(Call::Answer(from, forward.call, ended));
+                self.calls
+                    .push(Call::Response(from, forward.call, receiver));
             }
-            Call::Answer(from, call, mut ended) => {
-                let result = match ended.try_recv() {
-                    _ if lost == 0 => Forwarded::Unknown,
-                    Ok(None) => return self.calls.push(Call::Answer(from, call, ended)),
-                    Ok(Some(Ok(()))) => Forwarded::Done,
-                    Ok(Some(Err(why))) if why.is_refusal() => Forwarded::Refused,
-                    _ => Forwarded::Unknown,
+            Call::Response(from, call, mut receiver) => {
+                let result = match receiver.try_recv() {
+                    _ if lost == 0 => ForwardOutcome::Unknown,
+                    Ok(None) => return self.calls.push(Call::Response(from, call, receiver)),
+                    Ok(Some(Ok(()))) => ForwardOutcome::Done,
+                    Ok(Some(Err(reason))) if reason.is_refusal() => ForwardOutcome::Refused,
+                    _ => ForwardOutcome::Unknown,
                 };
                 let state = &mut self.nodes[from].state;
-                state.forward_ended(call, &result, self.now_ms);
+                state.on_forward_done(call, &result, self.now_ms);
             }
         }
     }
@@ -340,62 +346,64 @@ impl World {
         if self.rounds.is_empty() {
             return;
         }
-        let place = self.below(self.rounds.len());
-        let (at, round) = self.rounds.swap_remove(place);
-        let index = (self.below(5) > 0).then_some(self.log.len() as u64);
+        let position = self.random_below(self.rounds.len());
+        let (node_index, round) = self.rounds.swap_remove(position);
+        let index = (self.random_below(5) > 0).then_some(self.log.len() as u64);
         let now_ms = self.now_ms;
-        self.nodes[at].state.round_ended(round, index, now_ms);
-        self.collect(at);
+        self.nodes[node_index]
+            .state
+            .on_read_round_done(round, index, now_ms);
+        self.collect(node_index);
     }
 
     fn step(&mut self) {
-        self.now_ms += self.below(3) as u64;
-        let at = self.below(NODES);
-        match self.below(40) {
+        self.now_ms += self.random_below(3) as u64;
+        let node_index = self.random_below(NODES);
+        match self.random_below(40) {
             0..8 => self.submit(),
-            8..18 => self.turn(at),
-            18..26 => self.apply(at),
+            8..18 => self.poll(node_index),
+            18..26 => self.apply(node_index),
             26..32 => {
-                if let Some(entry) = self.open.pop_front() {
+                if let Some(entry) = self.uncommitted.pop_front() {
                     self.log.push(entry);
                 }
             }
-            32..36 => self.carry(),
+            32..36 => self.deliver_call(),
             36..38 => self.end_round(),
-            38 => match self.below(8) {
-                0 => self.nodes[at].group.handing_over.set(true),
-                1..4 => self.nodes[at].group.handing_over.set(false),
-                _ => self.hear(at),
+            38 => match self.random_below(8) {
+                0 => self.nodes[node_index].group.is_transferring.set(true),
+                1..4 => self.nodes[node_index].group.is_transferring.set(false),
+                _ => self.learn_leader(node_index),
             },
-            _ if self.below(4) == 0 => self.elect(),
+            _ if self.random_below(4) == 0 => self.elect(),
             _ => {}
         }
     }
 
     /// Lets everything come to its end, with a leader that stays.
-    fn settle(&mut self) {
+    fn drain(&mut self) {
         self.elect();
         for node in 0..NODES {
-            self.hear(node);
+            self.learn_leader(node);
         }
-        for turn in 0..400 {
+        for iteration in 0..400 {
             self.now_ms += 5;
-            self.log.extend(self.open.drain(..));
+            self.log.extend(self.uncommitted.drain(..));
             for node in 0..NODES {
-                self.hear(node);
+                self.learn_leader(node);
                 while self.nodes[node].applied < self.log.len() {
                     self.apply(node);
                 }
-                self.turn(node);
+                self.poll(node);
             }
             for _ in 0..4 {
-                self.carry();
+                self.deliver_call();
                 self.end_round();
             }
-            if turn == 300 {
-                self.now_ms += 2 * BATCH_PATIENCE_MS;
+            if iteration == 300 {
+                self.now_ms += 2 * BATCH_TIMEOUT_MS;
                 for node in 0..NODES {
-                    self.nodes[node].state.give_up(self.now_ms);
+                    self.nodes[node].state.check_timeouts(self.now_ms);
                     self.collect(node);
                 }
             }
@@ -403,7 +411,7 @@ impl World {
     }
 
     fn check(&self) {
-        let mut places: HashMap<usize, usize> = HashMap::new();
+        let mut log_indexes: HashMap<usize, usize> = HashMap::new();
         let mut order = vec![Vec::new(); NODES];
         let mut names = HashSet::new();
         for (index, entry) in self.log.iter().enumerate() {
@@ -411,7 +419,7 @@ impl World {
                 assert!(names.insert((name.node, name.number)), "logged twice");
                 let bytes = entry.payload[range][..8].try_into().unwrap();
                 let origin = u64::from_le_bytes(bytes) as usize;
-                places.insert(origin, index + 1);
+                log_indexes.insert(origin, index + 1);
                 order[name.node as usize - 1].push(origin);
             }
         }
@@ -419,35 +427,42 @@ impl World {
             assert!(origins.is_sorted(), "out of order: {origins:?}");
         }
         let mut before = [0; NODES];
-        for (origin, handed) in self.handed.iter().enumerate() {
-            let end = handed.end.as_ref().expect("an answer to everything");
-            match end {
+        for (origin, submitted) in self.submitted.iter().enumerate() {
+            let outcome = submitted.outcome.as_ref().expect("an answer to everything");
+            match outcome {
                 Ok(index) => {
-                    assert!(*index >= handed.committed.min(*index), "{origin}");
+                    assert!(*index >= submitted.committed.min(*index), "{origin}");
                     assert!(
-                        *index >= before[handed.node],
+                        *index >= before[submitted.node],
                         "{origin} ran before its time"
                     );
-                    before[handed.node] = *index;
-                    if handed.reads {
+                    before[submitted.node] = *index;
+                    if submitted.reads {
                         // A batch behind it may have let it run at the place before its own.
-                        assert!(index + 1 >= handed.committed, "{origin} read what was old");
+                        assert!(
+                            index + 1 >= submitted.committed,
+                            "{origin} read what was old"
+                        );
                     } else {
-                        assert_eq!(places.get(&origin), Some(index), "{origin}");
+                        assert_eq!(log_indexes.get(&origin), Some(index), "{origin}");
                     }
                 }
-                Err(Unavailable::Uncertain) => assert!(!handed.reads),
-                Err(why) => {
-                    assert_eq!(*why, Unavailable::NoLeader);
-                    assert_eq!(places.get(&origin), None, "{origin} was refused and logged");
+                Err(Unavailable::Uncertain) => assert!(!submitted.reads),
+                Err(reason) => {
+                    assert_eq!(*reason, Unavailable::NoLeader);
+                    assert_eq!(
+                        log_indexes.get(&origin),
+                        None,
+                        "{origin} was refused and logged"
+                    );
                 }
             }
         }
         let served = self
-            .handed
+            .submitted
             .iter()
-            .filter(|one| matches!(one.end, Some(Ok(_))));
-        assert!(2 * served.count() > self.handed.len(), "most are served");
+            .filter(|one| matches!(one.outcome, Some(Ok(_))));
+        assert!(2 * served.count() > self.submitted.len(), "most are served");
     }
 }
 
@@ -458,7 +473,7 @@ fn every_batch_is_logged_once_in_order_or_not_at_all() {
         for _ in 0..2000 {
             world.step();
         }
-        world.settle();
+        world.drain();
         world.check();
     }
 }

@@ -9,28 +9,28 @@ use crate::command::{by_name, mutation};
 use crate::error::Unavailable;
 use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS};
 use crate::log::Position;
-use crate::node::order::submission::{Submission, nobodys};
-use crate::node::raft_status::{Authority, Proposer, RaftStatus};
+use crate::node::order::submission::{Submission, internal_caller};
+use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::resp::Protocol;
 use crate::rt::{Doorbell, Parker};
-use crate::shard::{Caller, Local, NOBODY};
+use crate::shard::{BatchOrigin, Caller, INTERNAL_CLIENT};
 
-use super::entry::{self, BatchName, HEAD_BYTES};
-use super::forward::{Foreign, ForeignAnswer, Forwarded};
-use super::proxied::ELSEWHERE;
-use super::proxy::{Answers, ProxyEnd, Proxying};
-use super::queue::Taker;
+use super::entry::{self, BatchId, HEAD_BYTES};
+use super::forward::{ForwardOutcome, ForwardResponder, ForwardedBatch};
+use super::proxied::REMOTE_ORIGIN;
+use super::proxy::{ProxyOutcome, ProxyReplies, Proxying};
+use super::queue::RunTarget;
 use super::sequencer::{Outgoing, Sequencer, State};
 
 /// A group that takes everything, and what it took.
 #[derive(Default)]
-struct Taken(RefCell<Vec<(u64, Bytes)>>);
+struct FakeGroup(RefCell<Vec<(u64, Bytes)>>);
 
-impl Proposer for Taken {
-    fn standing(&self) -> RaftStatus {
+impl Proposer for FakeGroup {
+    fn raft_status(&self) -> RaftStatus {
         RaftStatus {
             term: 1,
-            authority: Authority::Alone,
+            role: RaftRole::Standalone,
         }
     }
 
@@ -67,9 +67,9 @@ fn batch(number: usize) -> Submission {
     }
     Submission {
         commands,
-        local: Local {
+        local: BatchOrigin {
             origin: number,
-            ..Local::default()
+            ..BatchOrigin::default()
         },
         ..Submission::default()
     }
@@ -80,11 +80,11 @@ fn batch(number: usize) -> Submission {
 #[test]
 fn entries_read_back_however_many_batches_wait() {
     for batches in [1, 2, 3, ENTRY_PARTS_MAX, 70_000] {
-        let (mut state, group) = (State::unpipelined(7), Taken::default());
+        let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
         for number in 0..batches {
             state.submit(batch(number), 1);
         }
-        state.look(group.standing());
+        state.set_raft_status(group.raft_status());
         let (mut read, mut answered, mut index) = (Vec::new(), Vec::new(), 0);
         while state.propose(&group) {
             for (tag, payload) in group.0.take() {
@@ -110,8 +110,8 @@ fn entries_read_back_however_many_batches_wait() {
                 }
             }
         }
-        let handed: Vec<Vec<u8>> = (0..batches).step_by(8).map(written).collect();
-        assert!(read == handed, "{batches} batches");
+        let submitted: Vec<Vec<u8>> = (0..batches).step_by(8).map(written).collect();
+        assert!(read == submitted, "{batches} batches");
         assert!(answered.iter().copied().eq(0..batches), "{batches} batches");
     }
 }
@@ -119,27 +119,27 @@ fn entries_read_back_however_many_batches_wait() {
 /// A checkpoint of another node may hold a batch that was sent: it is neither sent again nor said
 /// to have failed. What was not sent goes on.
 #[test]
-fn what_a_checkpoint_may_hold_is_uncertain() {
-    let (mut state, group) = (State::unpipelined(7), Taken::default());
-    let authority = Authority::Leader { has_quorum: true };
-    let standing = RaftStatus { term: 1, authority };
+fn checkpoint_install_makes_batches_in_flight_uncertain() {
+    let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
+    let role = RaftRole::Leader { has_quorum: true };
+    let raft_status = RaftStatus { term: 1, role };
     for number in [0, 8, 1] {
         state.submit(batch(number), 1);
     }
-    state.look(standing);
+    state.set_raft_status(raft_status);
     assert!(state.propose(&group));
     // The lead was lost, and with it what was known of the first two.
     let (tag, _) = group.0.take()[0];
     for number in [16, 3] {
         state.submit(batch(number), 1);
     }
-    state.pass_over(Position {
+    state.skip_to(Position {
         term: 5,
         leader: 9,
         index: 1000,
     });
     let refused = state.outgoing.drain(..).map(|outgoing| match outgoing {
-        Outgoing::Refuse(local, why) => (local.origin, why),
+        Outgoing::Refuse(local, reason) => (local.origin, reason),
         _ => panic!("nothing was applied"),
     });
     let refused: Vec<(usize, Unavailable)> = refused.collect();
@@ -163,35 +163,39 @@ fn what_a_checkpoint_may_hold_is_uncertain() {
 /// A leader that hangs answers no call; its successor is asked at once, and what the hung one may
 /// have logged is known by its successor's first entry.
 #[test]
-fn nobody_waits_for_a_leader_of_an_older_term() {
+fn new_term_abandons_calls_to_a_hung_leader() {
     let mut state = State::unpipelined(7);
     let follower = |term, leader| RaftStatus {
         term,
-        authority: Authority::Follower { leader },
+        role: RaftRole::Follower { leader },
     };
-    state.look(follower(1, 8));
+    state.set_raft_status(follower(1, 8));
     state.submit(batch(8), 1);
     state.prepare_forward(1);
     let hung = state.take_forward().unwrap();
     state.submit(batch(1), 1);
-    let asked = state.take_round(1).unwrap();
-    state.look(follower(2, 9));
+    let old_round = state.start_read_round(1).unwrap();
+    state.set_raft_status(follower(2, 9));
     // Not yet: it may be in the log.
     state.prepare_forward(2);
     assert!(state.take_forward().is_none());
-    assert!(state.take_round(2).is_some_and(|round| round != asked));
+    assert!(
+        state
+            .start_read_round(2)
+            .is_some_and(|round| round != old_round)
+    );
     state.skipped(Position {
         term: 2,
         leader: 9,
         index: 1,
     });
     state.prepare_forward(3);
-    let again = state.take_forward().unwrap();
-    assert_eq!((again.leader, again.term), (9, 2));
-    assert_eq!(entry::parts(&again.batches).unwrap().len(), 1);
+    let resent = state.take_forward().unwrap();
+    assert_eq!((resent.leader, resent.term), (9, 2));
+    assert_eq!(entry::parts(&resent.batches).unwrap().len(), 1);
     // What the hung one says late changes nothing.
-    state.forward_ended(hung.call, &Forwarded::Unknown, 4);
-    state.round_ended(asked, Some(1), 4);
+    state.on_forward_done(hung.call, &ForwardOutcome::Unknown, 4);
+    state.on_read_round_done(old_round, Some(1), 4);
     state.prepare_forward(100);
     assert!(state.take_forward().is_none());
     assert!(state.outgoing.is_empty());
@@ -203,39 +207,39 @@ fn a_read_index_of_an_older_term_is_requested_again() {
     let mut state = State::unpipelined(7);
     let follower = |term, leader| RaftStatus {
         term,
-        authority: Authority::Follower { leader },
+        role: RaftRole::Follower { leader },
     };
-    state.look(follower(1, 8));
+    state.set_raft_status(follower(1, 8));
     state.submit(batch(1), 1);
-    let first = state.take_round(1).unwrap();
-    state.round_ended(first, Some(105), 1);
-    state.look(follower(2, 9));
+    let first = state.start_read_round(1).unwrap();
+    state.on_read_round_done(first, Some(105), 1);
+    state.set_raft_status(follower(2, 9));
     state.skipped(Position {
         term: 2,
         leader: 9,
         index: 101,
     });
     assert!(state.outgoing.is_empty());
-    let second = state.take_round(2).unwrap();
-    state.round_ended(second, Some(101), 2);
+    let second = state.start_read_round(2).unwrap();
+    state.on_read_round_done(second, Some(101), 2);
     assert!(matches!(state.outgoing.front(), Some(Outgoing::Deliver(_))));
 }
 
 #[test]
 fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
     let mut state = State::unpipelined(7);
-    state.look(RaftStatus {
+    state.set_raft_status(RaftStatus {
         term: 1,
-        authority: Authority::Follower { leader: 8 },
+        role: RaftRole::Follower { leader: 8 },
     });
     state.submit(batch(8), 1);
     state.prepare_forward(1);
     let lost = state.take_forward().unwrap();
-    state.forward_ended(lost.call, &Forwarded::Unknown, 2);
+    state.on_forward_done(lost.call, &ForwardOutcome::Unknown, 2);
     state.submit(batch(16), 2);
-    let now_ms = 2 * crate::limits::BATCH_PATIENCE_MS;
-    state.large_ms = now_ms;
-    state.give_up(now_ms);
+    let now_ms = 2 * crate::limits::BATCH_TIMEOUT_MS;
+    state.fragment_ms = now_ms;
+    state.check_timeouts(now_ms);
     assert!(matches!(
         state.outgoing.make_contiguous(),
         [Outgoing::Refuse(_, Unavailable::Uncertain)]
@@ -245,19 +249,23 @@ fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
 }
 
 /// Node 7's own batches, and those of node 8, its follower.
-const OWN: u64 = 7;
-const OTHER: u64 = 8;
+const LEADER_ID: u64 = 7;
+const FOLLOWER_ID: u64 = 8;
 
 /// A leader whose clients, and those of a follower, write batches of so many bytes, each the next as
 /// soon as the last was taken: `waiting` of them at a time.
-fn lead_under_load(own: (usize, usize), other: (usize, usize), entries: usize) -> Vec<Vec<Wrote>> {
-    let (mut state, group) = (State::unpipelined(OWN), Taken::default());
-    let authority = Authority::Leader { has_quorum: true };
-    state.look(RaftStatus { term: 1, authority });
-    let (mut numbers, mut made) = (0, Vec::new());
-    let (mut own_wait, mut others_wait) = (0, 0);
+fn lead_under_load(
+    own: (usize, usize),
+    other: (usize, usize),
+    entries: usize,
+) -> Vec<Vec<PartSize>> {
+    let (mut state, group) = (State::unpipelined(LEADER_ID), FakeGroup::default());
+    let role = RaftRole::Leader { has_quorum: true };
+    state.set_raft_status(RaftStatus { term: 1, role });
+    let (mut numbers, mut built) = (0, Vec::new());
+    let (mut local_waiting, mut remote_waiting) = (0, 0);
     for index in 1..=entries as u64 {
-        for _ in own_wait..own.1 {
+        for _ in local_waiting..own.1 {
             state.submit(
                 Submission {
                     commands: vec![0; HEAD_BYTES + own.0],
@@ -266,49 +274,52 @@ fn lead_under_load(own: (usize, usize), other: (usize, usize), entries: usize) -
                 1,
             );
         }
-        for _ in others_wait..other.1 {
+        for _ in remote_waiting..other.1 {
             numbers += 1;
-            state.submit_foreign(Foreign {
-                name: BatchName {
-                    node: OTHER,
+            state.submit_forwarded(ForwardedBatch {
+                id: BatchId {
+                    node: FOLLOWER_ID,
                     number: numbers,
                 },
                 commands: vec![0; other.0].into(),
                 sync: false,
                 term: 1,
-                answer: ForeignAnswer::new(oneshot::channel().0, 1),
+                responder: ForwardResponder::new(oneshot::channel().0, 1),
             });
         }
-        (own_wait, others_wait) = (own.1, other.1);
+        (local_waiting, remote_waiting) = (own.1, other.1);
         assert!(state.propose(&group));
         for (tag, payload) in group.0.take() {
             let parts = entry::parts(&payload).unwrap();
-            let parts: Vec<Wrote> = parts
+            let parts: Vec<PartSize> = parts
                 .into_iter()
                 .map(|(name, range)| (name.node, range.len()))
                 .collect();
-            own_wait -= parts.iter().filter(|(node, _)| *node == OWN).count();
-            others_wait -= parts.iter().filter(|(node, _)| *node == OTHER).count();
-            made.push(parts);
+            local_waiting -= parts.iter().filter(|(node, _)| *node == LEADER_ID).count();
+            remote_waiting -= parts
+                .iter()
+                .filter(|(node, _)| *node == FOLLOWER_ID)
+                .count();
+            built.push(parts);
             let position = Position {
                 term: 1,
-                leader: OWN,
+                leader: LEADER_ID,
                 index,
             };
             state.committed(position, Some(tag), payload);
         }
         state.outgoing.clear();
     }
-    made
+    built
 }
 
 /// The node of a part, and its bytes.
-type Wrote = (u64, usize);
+type PartSize = (u64, usize);
 
 /// Clients of the leader and of its followers do not keep each other waiting, whatever they write:
 /// within any two entries both come to their turn. An entry larger than its bound holds one batch.
 #[test]
-fn a_leaders_own_load_and_its_followers_take_turns() {
+fn local_and_forwarded_batches_do_not_starve_each_other() {
     const SOFT: usize = ENTRY_BYTES_SOFT;
     const MANY: usize = ENTRY_PARTS_MAX + 1;
     for (own, other) in [
@@ -323,21 +334,21 @@ fn a_leaders_own_load_and_its_followers_take_turns() {
         ((8, 2), (8, MANY)),
         ((8, MANY), (8, MANY)),
     ] {
-        let made = lead_under_load(own, other, 12);
-        for parts in &made {
+        let built = lead_under_load(own, other, 12);
+        for parts in &built {
             let bytes: usize = parts.iter().map(|(_, bytes)| bytes).sum();
             assert!(bytes <= SOFT || parts.len() == 1, "{own:?} {other:?}");
             assert!(parts.len() <= ENTRY_PARTS_MAX, "{own:?} {other:?}");
         }
-        for node in [OWN, OTHER] {
-            let comes = |parts: &Vec<Wrote>| parts.iter().any(|(of, _)| *of == node);
-            let is_fair = made.windows(2).all(|two| two.iter().any(comes));
+        for node in [LEADER_ID, FOLLOWER_ID] {
+            let has_part = |parts: &Vec<PartSize>| parts.iter().any(|(of, _)| *of == node);
+            let is_fair = built.windows(2).all(|two| two.iter().any(has_part));
             assert!(is_fair, "{own:?} {other:?}: node {node} waits");
         }
     }
     // What the leader's own leave of their half is the others'.
-    let made = lead_under_load((8, 1), (100 << 10, 20), 12);
-    assert!(made.iter().all(|parts| parts.len() == 11), "{made:?}");
+    let built = lead_under_load((8, 1), (100 << 10, 20), 12);
+    assert!(built.iter().all(|parts| parts.len() == 11), "{built:?}");
 }
 
 /// A batch of one write and one read, for connection `client`.
@@ -363,33 +374,40 @@ fn commands(client: u64) -> Submission {
 
 #[test]
 fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
-    let follower = |leader| Authority::Follower { leader };
-    for next in [follower(8), Authority::Leader { has_quorum: true }] {
+    let follower = |leader| RaftRole::Follower { leader };
+    for next in [follower(8), RaftRole::Leader { has_quorum: true }] {
         let mut state = State::unpipelined(7);
-        let look = |state: &mut State, term, authority| state.look(RaftStatus { term, authority });
-        state.trouble = Some(Unavailable::NoRoom("full".to_string()));
-        look(&mut state, 1, follower(9));
+        let set_status =
+            |state: &mut State, term, role| state.set_raft_status(RaftStatus { term, role });
+        state.degraded = Some(Unavailable::DiskFull("full".to_string()));
+        set_status(&mut state, 1, follower(9));
         state.submit(commands(1), 0);
         state.prepare_forward(0);
-        state.trouble = None;
-        state.give_up(2000);
-        look(&mut state, 2, next);
+        state.degraded = None;
+        state.check_timeouts(2000);
+        set_status(&mut state, 2, next);
         state.submit(commands(2), 2000);
         for now_ms in [2000, 2000 + FORWARD_DEPOSED_MS] {
-            state.give_up(now_ms);
+            state.check_timeouts(now_ms);
             assert!(state.outgoing.is_empty());
         }
-        state.give_up(2001 + FORWARD_DEPOSED_MS);
+        state.check_timeouts(2001 + FORWARD_DEPOSED_MS);
         assert!(matches!(
             state.outgoing.make_contiguous(),
             [Outgoing::Refuse(local, Unavailable::Uncertain)] if local.callers[0].client == 1
         ));
-        assert_eq!(state.queue.run(Taker::Group, usize::MAX, 8).batches, 1);
+        assert_eq!(
+            state
+                .queue
+                .next_run(RunTarget::Group, usize::MAX, 8)
+                .batches,
+            1
+        );
     }
 }
 
 #[test]
-fn a_read_behind_a_proxied_write_waits_for_a_later_read_index() {
+fn read_after_a_proxied_write_waits_for_a_later_read_index() {
     let at = |index| Position {
         term: 1,
         leader: 9,
@@ -397,36 +415,36 @@ fn a_read_behind_a_proxied_write_waits_for_a_later_read_index() {
     };
     for round_ends_first in [true, false] {
         let mut state = State::unpipelined(7);
-        state.trouble = Some(Unavailable::Loading);
-        state.look(RaftStatus {
+        state.degraded = Some(Unavailable::Loading);
+        state.set_raft_status(RaftStatus {
             term: 1,
-            authority: Authority::Follower { leader: 9 },
+            role: RaftRole::Follower { leader: 9 },
         });
         state.submit(commands(1), 0);
         state.prepare_forward(0);
         let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
 
         // The node catches up to index 5 while the leader has yet to commit the write, at index 6.
-        state.trouble = None;
+        state.degraded = None;
         state.skipped(at(5));
         state.submit(batch(1), 1);
-        let early = state.take_round(1).unwrap();
+        let early = state.start_read_round(1).unwrap();
         if round_ends_first {
-            state.round_ended(early, Some(5), 2);
+            state.on_read_round_done(early, Some(5), 2);
         }
-        let answer = [&6u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(2)].concat();
-        state.proxy_ended(call.call, ProxyEnd::Done(answer.into()), 3);
+        let response = [&6u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(2)].concat();
+        state.on_proxy_done(call.call, ProxyOutcome::Done(response.into()), 3);
         if !round_ends_first {
-            state.round_ended(early, Some(5), 4);
+            state.on_read_round_done(early, Some(5), 4);
         }
         state.deliver_reads();
         assert!(matches!(
             state.outgoing.make_contiguous(),
-            [Outgoing::Answer(..)]
+            [Outgoing::Replies(..)]
         ));
 
-        let late = state.take_round(5).unwrap();
-        state.round_ended(late, Some(6), 6);
+        let late = state.start_read_round(5).unwrap();
+        state.on_read_round_done(late, Some(6), 6);
         state.skipped(at(6));
         assert!(matches!(
             state.outgoing.make_contiguous(),
@@ -438,12 +456,12 @@ fn a_read_behind_a_proxied_write_waits_for_a_later_read_index() {
 #[test]
 fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
     let replies = [&9u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(4)].concat();
-    for end in [ProxyEnd::Done(replies.into()), ProxyEnd::Unknown] {
+    for end in [ProxyOutcome::Done(replies.into()), ProxyOutcome::Unknown] {
         let mut state = State::unpipelined(7);
-        state.trouble = Some(Unavailable::Loading);
-        state.look(RaftStatus {
+        state.degraded = Some(Unavailable::Loading);
+        state.set_raft_status(RaftStatus {
             term: 1,
-            authority: Authority::Follower { leader: 9 },
+            role: RaftRole::Follower { leader: 9 },
         });
         let commit_remote_batch = |state: &mut State, index| {
             let mut writer = entry::EntryWriter::new(1, 1);
@@ -456,7 +474,7 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
         };
         commit_remote_batch(&mut state, 1);
         let mut stale_read = batch(1);
-        stale_read.at_once = true;
+        stale_read.is_immediate = true;
         state.submit(stale_read, 0);
         commit_remote_batch(&mut state, 2);
         commit_remote_batch(&mut state, 3);
@@ -464,12 +482,12 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
         state.submit(commands(3), 0);
         state.prepare_forward(0);
         let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
-        state.proxy_ended(call.call, end, 1);
+        state.on_proxy_done(call.call, end, 1);
 
         let order = state.outgoing.iter().map(|outgoing| match outgoing {
             Outgoing::Deliver(read) if read.payload.is_empty() => "read".into(),
             Outgoing::Deliver(entry) => format!("entry {}", entry.index),
-            Outgoing::Answer(local, _)
+            Outgoing::Replies(local, _)
             | Outgoing::Refuse(local, _)
             | Outgoing::Release(local, _) => {
                 format!("client {}", local.callers[0].client)
@@ -484,12 +502,12 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
 
 /// A node without room has the leader serve its clients, in their order, and refuses what only it could.
 #[test]
-fn a_leader_serves_for_a_node_without_room() {
+fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     let mut state = State::unpipelined(7);
-    state.trouble = Some(Unavailable::NoRoom("full".to_string()));
-    state.look(RaftStatus {
+    state.degraded = Some(Unavailable::DiskFull("full".to_string()));
+    state.set_raft_status(RaftStatus {
         term: 1,
-        authority: Authority::Follower { leader: 9 },
+        role: RaftRole::Follower { leader: 9 },
     });
     let leader = Sequencer::new(9, Parker::new(Doorbell::new().unwrap()));
     state.submit(commands(1), 1);
@@ -501,18 +519,18 @@ fn a_leader_serves_for_a_node_without_room() {
     state.prepare_forward(3);
 
     // There it is one batch, without the command that waits.
-    let mut answer = leader.take_guests(call.request.clone()).unwrap();
+    let mut response = leader.submit_proxied(call.request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
-    assert_eq!((local.origin, local.callers.len()), (ELSEWHERE, 4));
+    assert_eq!((local.origin, local.callers.len()), (REMOTE_ORIGIN, 4));
     for caller in local.callers.iter().rev() {
-        assert_eq!(answer.try_recv(), Ok(None));
-        leader.guest_answered(caller, vec![b'0' + caller.seq as u8]);
+        assert_eq!(response.try_recv(), Ok(None));
+        leader.proxied_replied(caller, vec![b'0' + caller.seq as u8]);
     }
-    let answer = answer.try_recv().unwrap().flatten().unwrap();
-    state.proxy_ended(call.call, ProxyEnd::Done(answer), 4);
+    let response = response.try_recv().unwrap().flatten().unwrap();
+    state.on_proxy_done(call.call, ProxyOutcome::Done(response), 4);
     let answered = state.outgoing.drain(..).map(|outgoing| match outgoing {
-        Outgoing::Answer(local, answers) => {
-            let replies = answers.replies.iter();
+        Outgoing::Replies(local, proxy_replies) => {
+            let replies = proxy_replies.replies.iter();
             let replies = replies.map(|reply| reply.as_ref().map_or(b'-', |reply| reply[0]));
             (local.callers[0].client, replies.collect())
         }
@@ -522,11 +540,11 @@ fn a_leader_serves_for_a_node_without_room() {
     assert_eq!(answered, [(1, b"0-1".to_vec()), (2, b"2-3".to_vec())]);
 
     // What was refused goes again; what may have been done does not.
-    for end in [ProxyEnd::Refused, ProxyEnd::Unknown] {
+    for end in [ProxyOutcome::Refused, ProxyOutcome::Unknown] {
         state.prepare_forward(1000);
         let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
         assert!(state.outgoing.is_empty());
-        state.proxy_ended(call.call, end, 4);
+        state.on_proxy_done(call.call, end, 4);
     }
     let Some(Outgoing::Refuse(local, Unavailable::Uncertain)) = state.outgoing.pop_front() else {
         panic!("nobody knows");
@@ -535,22 +553,22 @@ fn a_leader_serves_for_a_node_without_room() {
     assert!(state.queue.is_empty() && state.proxying.is_none());
 
     // One that leads no more has its own guests served by another.
-    let mut answer = leader.take_guests(call.request.clone()).unwrap();
+    let mut response = leader.submit_proxied(call.request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
-    let answers = Answers {
+    let proxy_replies = ProxyReplies {
         index: 1,
         replies: vec![Some(Bytes::from_static(b"+")), None, None, None],
-        why: Unavailable::Loading,
+        reason: Unavailable::Loading,
     };
-    leader.guests_answered(&local, &answers);
-    let answer = answer.try_recv().unwrap().flatten().unwrap();
-    assert_eq!(answer[..8], answers.index.to_le_bytes());
-    assert!(answer[8..].starts_with(b"\x01\0\0\0+"));
-    assert!(answer.ends_with(b"in memory\r\n"));
+    leader.proxied_relayed(&local, &proxy_replies);
+    let response = response.try_recv().unwrap().flatten().unwrap();
+    assert_eq!(response[..8], proxy_replies.index.to_le_bytes());
+    assert!(response[8..].starts_with(b"\x01\0\0\0+"));
+    assert!(response.ends_with(b"in memory\r\n"));
 
     // What is cut, or may wait, is not taken.
-    for cut in 0..call.request.len() {
-        assert!(leader.take_guests(call.request.slice(..cut)).is_none());
+    for len in 0..call.request.len() {
+        assert!(leader.submit_proxied(call.request.slice(..len)).is_none());
     }
 }
 
@@ -560,7 +578,7 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
         let mut submission = batch(0);
         submission.local.callers.push(Caller {
             client,
-            ..nobodys(0)
+            ..internal_caller(0)
         });
         submission
     };
@@ -568,16 +586,16 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
     // `None` stands for a digest.
     let mut is_synced = |client: Option<u64>, now_ms| {
         state.queue = Default::default();
-        state.turned_ms = now_ms;
+        state.polled_ms = now_ms;
         match client {
             Some(client) => state.submit(write(client), now_ms),
             None => state.digest_due = crate::keyspace::OrderSlice::of_code(0),
         }
-        state.form_entry(0).unwrap().1
+        state.build_entry(0).unwrap().1
     };
-    assert!(is_synced(Some(NOBODY), 1) && is_synced(None, 1));
+    assert!(is_synced(Some(INTERNAL_CLIENT), 1) && is_synced(None, 1));
     assert!(!is_synced(Some(5), 10));
     let end_ms = 10 + UNSYNCED_GRACE_MS;
-    assert!(!is_synced(Some(NOBODY), end_ms - 1) && !is_synced(None, end_ms - 1));
-    assert!(is_synced(Some(NOBODY), end_ms) && is_synced(None, end_ms));
+    assert!(!is_synced(Some(INTERNAL_CLIENT), end_ms - 1) && !is_synced(None, end_ms - 1));
+    assert!(is_synced(Some(INTERNAL_CLIENT), end_ms) && is_synced(None, end_ms));
 }

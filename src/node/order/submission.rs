@@ -1,8 +1,8 @@
 //! What a core hands the sequencer.
 
-use crate::client::NOBODY;
+use crate::client::INTERNAL_CLIENT;
 use crate::resp::Protocol;
-use crate::shard::{Caller, Local, Plan, Routing};
+use crate::shard::{BatchOrigin, Caller, Plan, Routing};
 
 use super::entry::HEAD_BYTES;
 
@@ -12,11 +12,11 @@ pub struct Submission {
     /// Room for the entry's head (`entry::HEAD_BYTES`), then the writes; empty when there are
     /// none.
     pub commands: Vec<u8>,
-    pub local: Local,
+    pub local: BatchOrigin,
     /// Whether the writes must be on disk before they are acknowledged.
     pub sync: bool,
     /// Reads that stand behind no write of their connection: they run at the present position.
-    pub at_once: bool,
+    pub is_immediate: bool,
 }
 
 impl Submission {
@@ -31,7 +31,7 @@ impl Submission {
     /// Whether all its writes are the node's own, such as expiry.
     pub fn is_internal(&self) -> bool {
         let mut callers = self.local.callers.iter();
-        callers.all(|caller| caller.read || caller.client == NOBODY)
+        callers.all(|caller| caller.read || caller.client == INTERNAL_CLIENT)
     }
 
     /// Bytes that it holds.
@@ -41,9 +41,9 @@ impl Submission {
 }
 
 /// A write of the node itself, on `core`.
-pub fn nobodys(core: usize) -> Caller {
+pub fn internal_caller(core: usize) -> Caller {
     Caller {
-        client: NOBODY,
+        client: INTERNAL_CLIENT,
         seq: 0,
         core: core as u8,
         read: false,

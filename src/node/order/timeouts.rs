@@ -2,12 +2,12 @@
 
 use crate::error::Unavailable;
 use crate::limits::{
-    BATCH_PATIENCE_MS, LARGE_BYTES_PER_MS, SCRIPT_ASK_LEADER_MS, SCRIPT_LOST_GRACE_MS_MAX,
-    TROUBLE_PATIENCE_MS,
+    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_IN_DOUBT_GRACE_MS_MAX,
+    SCRIPT_POLL_LEADER_MS,
 };
-use crate::node::raft_status::Authority;
+use crate::node::raft_status::RaftRole;
 
-use super::queue::{Batch, Way};
+use super::queue::{Batch, BatchState};
 use super::sequencer::{Outgoing, State, push_outcome};
 
 /// A gap between two ticks that no ordinary turn causes, in ms.
@@ -15,94 +15,96 @@ const PREEMPTED_MS: u64 = 1000;
 
 impl State {
     /// Nothing can be written here any more: what waits is refused, what was sent is uncertain.
-    pub fn refuse_all(&mut self, why: &Unavailable) {
+    pub fn refuse_all(&mut self, reason: &Unavailable) {
         while let Some(batch) = self.queue.pop() {
-            let why = match batch.way {
-                Way::Waiting | Way::Reads { .. } => why.clone(),
+            let reason = match batch.state {
+                BatchState::Waiting | BatchState::Reads { .. } => reason.clone(),
                 _ => Unavailable::Uncertain,
             };
-            push_outcome(&mut self.outgoing, Outgoing::Refuse(batch.local, why));
+            push_outcome(&mut self.outgoing, Outgoing::Refuse(batch.local, reason));
         }
     }
 
     /// Does not count the time since the last call toward timeouts if a long script ran here (`is_busy`) or on the
     /// leader, as long as there is a quorum. If the script has preempted this core, it does not count anyway.
-    pub fn excuse_scripts(&mut self, is_busy: bool, now_ms: u64) {
-        let passed_ms = now_ms - std::mem::replace(&mut self.ticked_ms, now_ms);
-        let is_excused = match self.standing.authority {
-            Authority::Follower { .. } => is_busy || now_ms < self.leader_busy_until_ms,
-            Authority::Leader { has_quorum: true } => is_busy,
-            _ => is_busy && passed_ms > PREEMPTED_MS,
+    pub fn discount_script_time(&mut self, is_busy: bool, now_ms: u64) {
+        let elapsed_ms = now_ms - std::mem::replace(&mut self.ticked_ms, now_ms);
+        let is_script_wait = match self.raft_status.role {
+            RaftRole::Follower { .. } => is_busy || now_ms < self.leader_busy_until_ms,
+            RaftRole::Leader { has_quorum: true } => is_busy,
+            _ => is_busy && elapsed_ms > PREEMPTED_MS,
         };
-        for batch in self.queue.iter_mut().filter(|_| is_excused) {
-            batch.excused_ms += passed_ms.min(now_ms.saturating_sub(batch.since_ms));
+        for batch in self.queue.iter_mut().filter(|_| is_script_wait) {
+            batch.script_wait_ms += elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
         }
     }
 
     /// The leader, if a request has waited so long that it is to be asked whether it runs a script.
-    pub fn leader_to_ask(&mut self, now_ms: u64) -> Option<u64> {
-        let Authority::Follower { leader } = self.standing.authority else {
+    pub fn leader_to_poll(&mut self, now_ms: u64) -> Option<u64> {
+        let RaftRole::Follower { leader } = self.raft_status.role else {
             return None;
         };
-        let oldest_ms = self.queue.iter_mut().next()?.since_ms;
-        let is_due = now_ms >= oldest_ms.max(self.leader_asked_ms) + SCRIPT_ASK_LEADER_MS;
-        is_due.then(|| self.leader_asked_ms = now_ms)?;
+        let oldest_ms = self.queue.iter_mut().next()?.submitted_ms;
+        let is_due = now_ms >= oldest_ms.max(self.leader_polled_ms) + SCRIPT_POLL_LEADER_MS;
+        is_due.then(|| self.leader_polled_ms = now_ms)?;
         Some(leader)
     }
 
-    pub fn give_up(&mut self, now_ms: u64) {
+    pub fn check_timeouts(&mut self, now_ms: u64) {
         // Looked at, at least this often: times to try again may have come.
-        self.fresh |= !self.queue.is_empty() || !self.foreign.is_empty();
+        self.needs_poll |= !self.queue.is_empty() || !self.forwarded.is_empty();
         self.abandon_deposed_proxy(now_ms);
-        if self.standing.authority == Authority::Alone && self.trouble.is_none() {
+        if self.raft_status.role == RaftRole::Standalone && self.degraded.is_none() {
             return;
         }
-        let here_ms = match &self.trouble {
-            None => BATCH_PATIENCE_MS,
+        let unsent_timeout_ms = match &self.degraded {
+            None => BATCH_TIMEOUT_MS,
             Some(Unavailable::Poisoned(_)) => 0,
-            Some(_) if self.has_proxy() => BATCH_PATIENCE_MS,
-            Some(_) => TROUBLE_PATIENCE_MS,
+            Some(_) if self.must_proxy() => BATCH_TIMEOUT_MS,
+            Some(_) => DEGRADED_TIMEOUT_MS,
         };
         // Without room the log does not tell how it ended.
-        let sent_ms = match &self.trouble {
-            Some(Unavailable::NoRoom(_)) => TROUBLE_PATIENCE_MS,
-            _ => BATCH_PATIENCE_MS,
+        let sent_timeout_ms = match &self.degraded {
+            Some(Unavailable::DiskFull(_)) => DEGRADED_TIMEOUT_MS,
+            _ => BATCH_TIMEOUT_MS,
         };
         // What is large takes its time, and so does what stands behind it.
-        let large_ms = match self.standing.authority {
-            Authority::Lost | Authority::Down => 0,
-            _ => self.queue.largest_bytes() as u64 / LARGE_BYTES_PER_MS,
+        let transfer_ms = match self.raft_status.role {
+            RaftRole::Leaderless | RaftRole::Down => 0,
+            _ => self.queue.largest_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
         };
-        let since_ms = self.large_ms;
+        let since_ms = self.fragment_ms;
         let is_due = |batch: &Batch| {
-            let patience_ms = match batch.way {
-                Way::Waiting | Way::Reads { .. } => here_ms,
-                Way::Proxied { .. } => BATCH_PATIENCE_MS,
-                _ => sent_ms,
+            let timeout_ms = match batch.state {
+                BatchState::Waiting | BatchState::Reads { .. } => unsent_timeout_ms,
+                BatchState::Proxied { .. } => BATCH_TIMEOUT_MS,
+                _ => sent_timeout_ms,
             };
             // A lost batch may never be in the log, and blocks the queue: others' large writes must not
             // extend its timeout.
-            let since_ms = match batch.way {
-                Way::Lost { .. } => batch.since_ms + batch.excused_ms.min(SCRIPT_LOST_GRACE_MS_MAX),
-                _ => (batch.since_ms + batch.excused_ms).max(since_ms),
+            let since_ms = match batch.state {
+                BatchState::InDoubt { .. } => {
+                    batch.submitted_ms + batch.script_wait_ms.min(SCRIPT_IN_DOUBT_GRACE_MS_MAX)
+                }
+                _ => (batch.submitted_ms + batch.script_wait_ms).max(since_ms),
             };
-            since_ms + patience_ms + large_ms < now_ms
+            since_ms + timeout_ms + transfer_ms < now_ms
         };
         let no_leader = match self.are_votes_withheld {
             true => Unavailable::VotesWithheld,
             false => Unavailable::NoLeader,
         };
-        let (outgoing, trouble) = (&mut self.outgoing, &self.trouble);
+        let (outgoing, degraded) = (&mut self.outgoing, &self.degraded);
         self.queue.expire(is_due, |batch| {
-            let has_done_nothing = batch.is_here() || batch.commands().is_empty();
-            let why = match has_done_nothing {
-                true => trouble.clone().unwrap_or_else(|| no_leader.clone()),
+            let had_no_effect = batch.is_unsent() || batch.commands().is_empty();
+            let reason = match had_no_effect {
+                true => degraded.clone().unwrap_or_else(|| no_leader.clone()),
                 false => Unavailable::Uncertain,
             };
             // Behind deliveries that take their time it would be late.
-            outgoing.push_front(Outgoing::Refuse(batch.local, why));
+            outgoing.push_front(Outgoing::Refuse(batch.local, reason));
         });
-        self.forget_proxied();
+        self.drop_orphaned_proxy_call();
         self.deliver_reads();
     }
 }

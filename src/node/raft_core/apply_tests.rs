@@ -39,7 +39,7 @@ fn at(index: u64) -> Position {
 /// Applies entries until back-pressure begins, and holds their deliveries as a stalled shard does.
 fn fill(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoing> {
     let (payload, mut held) = (Bytes::from(vec![0xFF; entry_bytes]), Vec::new());
-    while state_machine.has_room() {
+    while state_machine.has_capacity() {
         assert!(held.len() < 100_000, "no back-pressure");
         state_machine.apply(
             at(state_machine.sequencer.position().index + 1),

@@ -75,8 +75,9 @@ impl Backlog {
         rt::cross_thread(poll_fn(|context| {
             self.0.waker.register(context.waker());
             if self.0.is_closed.load(SeqCst) {
-                let why = "the node is stopping; it applies the rest of its log after a restart";
-                return Poll::Ready(Err(io::Error::other(why)));
+                let message =
+                    "the node is stopping; it applies the rest of its log after a restart";
+                return Poll::Ready(Err(io::Error::other(message)));
             }
             match self.has_capacity() {
                 true => Poll::Ready(Ok(())),

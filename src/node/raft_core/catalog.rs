@@ -13,26 +13,26 @@ use std::time::Duration;
 
 use crate::catalog::{Catalog, Change, directory, version, version_of_setting};
 use crate::clock;
-use crate::command::Asked;
+use crate::command::ConfiguredUsers;
 use crate::config::Config;
 use crate::disk;
 use crate::error::Fatal;
-use crate::limits::{VERSION_SAVE_RETRY_MS, VERSIONS_ASKED_MS};
-use crate::node::raft_status::{Authority, Proposer};
+use crate::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
+use crate::node::raft_status::{Proposer, RaftRole};
 use crate::rt;
 use crate::slot::SlotRange;
 
 use super::Raft;
 
 /// The Raft core's part of the catalog.
-pub struct CatalogKeeper {
+pub struct CatalogProposer {
     directory: PathBuf,
     /// What the node's file says of settings that all nodes share, until it has had its say.
-    lines: RefCell<Vec<(String, String)>>,
+    settings: RefCell<Vec<(String, String)>>,
     /// What they say of users, likewise.
-    users: RefCell<Option<Asked>>,
+    users: RefCell<Option<ConfiguredUsers>>,
     /// The same, until the default user has been given back its rights, where that is asked for.
-    reset: RefCell<Option<Asked>>,
+    reset: RefCell<Option<ConfiguredUsers>>,
     /// The number of groups that a new cluster begins with.
     groups: u16,
     /// What the cluster speaks, as far as this core knows.
@@ -40,29 +40,29 @@ pub struct CatalogKeeper {
     /// The same, while [`save_version`] runs.
     unsaved: Rc<Cell<Option<u16>>>,
     /// When the other members were last asked what they speak.
-    asked_ms: Cell<u64>,
+    polled_ms: Cell<u64>,
     /// The lowest version that all members speak, as they have just said; the first version if one did
     /// not answer.
-    told: Rc<Cell<Option<u16>>>,
+    common_version: Rc<Cell<Option<u16>>>,
     /// When this node's last change was proposed, until the catalog is another.
     proposed_ms: Cell<Option<u64>>,
 }
 
-impl CatalogKeeper {
+impl CatalogProposer {
     /// # Errors
     /// What the settings say of users is wrong.
-    pub fn new(config: &Config) -> Result<CatalogKeeper, Fatal> {
-        let users = Asked::read(config).map_err(Fatal::Setup)?;
-        Ok(CatalogKeeper {
+    pub fn new(config: &Config) -> Result<CatalogProposer, Fatal> {
+        let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
+        Ok(CatalogProposer {
             directory: config.dir().to_path_buf(),
-            lines: RefCell::new(config.lines_for_all().to_vec()),
+            settings: RefCell::new(config.lines_for_all().to_vec()),
             reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
             users: RefCell::new(Some(users)),
             groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
             unsaved: Rc::default(),
-            asked_ms: Cell::new(0),
-            told: Rc::default(),
+            polled_ms: Cell::new(0),
+            common_version: Rc::default(),
             proposed_ms: Cell::new(None),
         })
     }
@@ -73,75 +73,86 @@ impl CatalogKeeper {
     }
 
     /// Lines that the catalog contradicts.
-    fn differing(&self, catalog: &Catalog) -> Vec<(String, String)> {
-        let is_so = |(name, text): &(String, String)| catalog.has_setting(name, text);
-        let lines = self.lines.borrow();
-        lines.iter().filter(|line| !is_so(line)).cloned().collect()
+    fn differing_settings(&self, catalog: &Catalog) -> Vec<(String, String)> {
+        let matches_catalog = |(name, text): &(String, String)| catalog.has_setting(name, text);
+        let settings = self.settings.borrow();
+        settings
+            .iter()
+            .filter(|line| !matches_catalog(line))
+            .cloned()
+            .collect()
     }
 
     /// What the settings ask for of users, and the catalog has not got.
-    fn users_asked(&self, catalog: &Catalog) -> Option<Change> {
+    fn users_change(&self, catalog: &Catalog) -> Option<Change> {
         let users = self.users.borrow();
         users.as_ref().and_then(|users| users.difference(catalog))
     }
 
     /// What gives the default user back its rights, once.
     fn default_user_reset(&self, catalog: &Catalog) -> Option<Change> {
-        let mut asked = self.reset.borrow_mut();
-        let change = asked.as_ref()?.reset(catalog);
+        let mut pending = self.reset.borrow_mut();
+        let change = pending.as_ref()?.reset(catalog);
         match change {
             Some(_) => tracing::warn!(
                 "reset-default-user: restoring all permissions of the default user, cluster-wide"
             ),
-            None => *asked = None,
+            None => *pending = None,
         }
         change
     }
 
     /// Whether the settings have not had their say.
-    fn has_say(&self) -> bool {
-        !self.lines.borrow().is_empty() || self.users.borrow().is_some()
+    fn has_pending_config(&self) -> bool {
+        !self.settings.borrow().is_empty() || self.users.borrow().is_some()
     }
 
-    /// What is to be written, where this node leads and all members speak `spoken`, as far as that
+    /// What is to be written, where this node leads and all members speak `supported`, as far as that
     /// is known.
-    fn change(&self, catalog: &Catalog, is_alone: bool, spoken: Option<u16>) -> Option<Change> {
-        let begins = !catalog.has_begun();
-        let (mut lines, users) = match begins || is_alone && !catalog.is_partitioned() {
-            true => (self.differing(catalog), self.users_asked(catalog)),
+    fn change(
+        &self,
+        catalog: &Catalog,
+        is_standalone: bool,
+        supported: Option<u16>,
+    ) -> Option<Change> {
+        let initializes = !catalog.is_initialized();
+        let (mut settings, users) = match initializes || is_standalone && !catalog.is_partitioned()
+        {
+            true => (self.differing_settings(catalog), self.users_change(catalog)),
             false => (Vec::new(), None),
         };
-        let version = spoken.filter(|spoken| *spoken > catalog.version());
-        lines.retain(|(name, _)| version_of_setting(name) <= version.unwrap_or(catalog.version()));
+        let version = supported.filter(|supported| *supported > catalog.version());
+        settings
+            .retain(|(name, _)| version_of_setting(name) <= version.unwrap_or(catalog.version()));
         let mut change = Change {
-            begins,
-            ..Change::of_settings(&lines)
+            is_initial: initializes,
+            ..Change::of_settings(&settings)
         };
         change
             .rows
             .extend(users.into_iter().flat_map(|users| users.rows));
-        if begins && self.groups > 1 && !is_alone {
+        if initializes && self.groups > 1 && !is_standalone {
             // Only a cluster that begins at this version can begin partitioned.
             version.filter(|version| *version >= version::SECOND)?;
-            change.rows.extend(Change::planning(self.groups).rows);
+            change.rows.extend(Change::plan_groups(self.groups).rows);
         }
         match version {
             Some(version) => Some(change.with_version(version)),
-            None if begins => Some(change.with_version(catalog.version())),
+            None if initializes => Some(change.with_version(catalog.version())),
             None => (!change.rows.is_empty()).then_some(change),
         }
     }
 
     /// From now on the file has no say. Where the catalog differs, that is told.
-    fn forget_lines(&self, catalog: &Catalog) {
-        for (name, text) in self.differing(catalog) {
+    fn discard_config(&self, catalog: &Catalog) {
+        for (name, text) in self.differing_settings(catalog) {
             tracing::warn!(
                 "ignoring \"{name} {text}\" in this node's configuration: the cluster-wide value wins; use \
                  CONFIG SET"
             );
         }
-        self.lines.borrow_mut().clear();
-        if self.users_asked(catalog).is_some() {
+        self.settings.borrow_mut().clear();
+        if self.users_change(catalog).is_some() {
             tracing::warn!(
                 "ignoring the users in this node's configuration: the cluster-wide users win; use ACL SETUSER, \
                  ACL LOAD or CONFIG SET requirepass"
@@ -157,20 +168,20 @@ impl CatalogKeeper {
 /// # Errors
 /// What they say of users is wrong.
 pub fn catalog_of_witness(config: &Config) -> Result<Catalog, Fatal> {
-    let users = Asked::read(config).map_err(Fatal::Setup)?;
+    let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
     let mut catalog = Catalog::default();
     let change = Change {
-        begins: true,
+        is_initial: true,
         ..users.difference(&catalog).unwrap_or_default()
     };
     let change = change.with_version(catalog.version());
-    catalog.make(change).map_err(Fatal::Setup)?;
+    catalog.apply_change(change).map_err(Fatal::Setup)?;
     Ok(catalog)
 }
 
 /// Whether so much time has passed since a moment that it is due again.
 fn is_due(since_ms: u64) -> bool {
-    clock::steady_ms().saturating_sub(since_ms) >= VERSIONS_ASKED_MS
+    clock::monotonic_ms().saturating_sub(since_ms) >= VERSION_POLL_MS
 }
 
 /// Writes the newest version to the data directory, and waits for descriptors and disk space.
@@ -193,17 +204,17 @@ async fn save_version(directory: PathBuf, unsaved: Rc<Cell<Option<u16>>>) {
 
 impl Raft {
     /// The catalog is this from now on.
-    pub fn follow_catalog(&self, catalog: &Arc<Catalog>) {
+    pub fn on_catalog_change(&self, catalog: &Arc<Catalog>) {
         if let Some(groups) = &self.groups {
-            groups.follow_catalog(catalog.clone());
+            groups.on_catalog_change(catalog.clone());
         }
-        self.follow_memory(catalog);
+        self.apply_catalog_memory(catalog);
         self.sequencer.set_min_durability(catalog.min_durability());
         self.sequencer
-            .set_evicts(catalog.eviction().policy.is_some() && !catalog.follows());
-        let (feed_writer, version) = (&self.catalog, catalog.version());
-        feed_writer.proposed_ms.set(None);
-        if feed_writer.version.replace(version) == version {
+            .set_evicts(catalog.eviction().policy.is_some() && !catalog.has_active_source());
+        let (proposer, version) = (&self.catalog, catalog.version());
+        proposer.proposed_ms.set(None);
+        if proposer.version.replace(version) == version {
             return;
         }
         tracing::info!("cluster version is {version}");
@@ -214,91 +225,95 @@ impl Raft {
             cluster.rpc.transport.set_cluster_version(version);
         }
         // A simulated disk has no such file.
-        if !cfg!(feature = "sim") && feed_writer.unsaved.replace(Some(version)).is_none() {
-            let directory = feed_writer.directory.clone();
-            rt::spawn(save_version(directory, feed_writer.unsaved.clone()));
+        if !cfg!(feature = "sim") && proposer.unsaved.replace(Some(version)).is_none() {
+            let directory = proposer.directory.clone();
+            rt::spawn(save_version(directory, proposer.unsaved.clone()));
         }
     }
 
     /// Whether this node is the only member, and leads.
-    pub fn is_alone(&self) -> bool {
-        Proposer::standing(&self.group).authority == Authority::Alone
+    pub fn is_standalone(&self) -> bool {
+        Proposer::raft_status(&self.group).role == RaftRole::Standalone
     }
 
     /// Whether a node that has run its log may serve: one that is alone does so at its newest
     /// version, with the settings that its file has for all nodes.
-    pub fn is_settled(&self, catalog: &Catalog) -> bool {
+    pub fn is_ready_to_serve(&self, catalog: &Catalog) -> bool {
         // The only node of a group has no say over what all groups share.
-        if !self.is_alone() || catalog.is_partitioned() {
+        if !self.is_standalone() || catalog.is_partitioned() {
             return true;
         }
-        let feed_writer = &self.catalog;
+        let proposer = &self.catalog;
         let is_too_new =
             |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
-        let is_settled = catalog.version() >= version::spoken()
-            && feed_writer.differing(catalog).iter().all(is_too_new)
-            && feed_writer.users_asked(catalog).is_none()
+        let is_ready = catalog.version() >= version::supported()
+            && proposer.differing_settings(catalog).iter().all(is_too_new)
+            && proposer.users_change(catalog).is_none()
             && self.has_reported_script_memory(catalog);
-        if is_settled {
+        if is_ready {
             // What a client sets from now on is newer.
-            feed_writer.forget_lines(catalog);
-            feed_writer.reset.take();
+            proposer.discard_config(catalog);
+            proposer.reset.take();
         }
-        is_settled
+        is_ready
     }
 
     /// What this node has to write into the catalog now. About ten times a second.
     pub fn catalog_change(&self, catalog: &Catalog) -> Option<Change> {
-        let feed_writer = &self.catalog;
-        let standing = Proposer::standing(&self.group);
+        let proposer = &self.catalog;
+        let raft_status = Proposer::raft_status(&self.group);
         // One that is on its way is not proposed again before it may be lost.
-        let is_under_way = feed_writer.proposed_ms.get().is_some_and(|at| !is_due(at));
-        if !standing.leads() {
-            feed_writer.told.take();
-            let knows_all = catalog.has_begun() && self.has_caught_up();
-            if knows_all && feed_writer.has_say() {
-                feed_writer.forget_lines(catalog);
+        let is_in_flight = proposer.proposed_ms.get().is_some_and(|at| !is_due(at));
+        if !raft_status.leads() {
+            proposer.common_version.take();
+            let is_caught_up = catalog.is_initialized() && self.has_caught_up();
+            if is_caught_up && proposer.has_pending_config() {
+                proposer.discard_config(catalog);
             }
-            let may_ask = knows_all && !is_under_way;
-            let reset = may_ask
-                .then(|| feed_writer.default_user_reset(catalog))
+            let may_propose = is_caught_up && !is_in_flight;
+            let reset = may_propose
+                .then(|| proposer.default_user_reset(catalog))
                 .flatten();
             if reset.is_some() {
-                feed_writer.proposed_ms.set(Some(clock::steady_ms()));
+                proposer.proposed_ms.set(Some(clock::monotonic_ms()));
             }
             return reset;
         }
-        if is_under_way {
+        if is_in_flight {
             return None;
         }
-        let is_alone = standing.authority == Authority::Alone;
-        let mut told = feed_writer.told.take();
+        let is_standalone = raft_status.role == RaftRole::Standalone;
+        let mut common_version = proposer.common_version.take();
         let current = catalog.version();
         let is_partitioned =
             catalog.slots() != SlotRange::ALL || !self.state_machine.map.borrow().is_empty();
-        let has_others = !is_alone || is_partitioned;
-        if current < version::spoken() && (!has_others || is_due(feed_writer.asked_ms.get())) {
-            feed_writer.asked_ms.set(clock::steady_ms());
+        let has_others = !is_standalone || is_partitioned;
+        if current < version::supported() && (!has_others || is_due(proposer.polled_ms.get())) {
+            proposer.polled_ms.set(clock::monotonic_ms());
             match &self.cluster {
                 Some(cluster) if has_others => {
-                    let (cluster, told) = (cluster.clone(), feed_writer.told.clone());
+                    let (cluster, common_version) =
+                        (cluster.clone(), proposer.common_version.clone());
                     rt::spawn(async move {
-                        let spoken = cluster.spoken_by_all(current, is_partitioned).await;
-                        told.set(Some(spoken.unwrap_or(version::FIRST)));
+                        let supported = cluster.common_version(current, is_partitioned).await;
+                        common_version.set(Some(supported.unwrap_or(version::FIRST)));
                     });
                 }
-                _ => told = Some(version::spoken()),
+                _ => common_version = Some(version::supported()),
             }
         }
         // Clients are admitted once the catalog has begun, so a new cluster begins at its members' version.
-        if told.is_none() && !catalog.has_begun() && catalog.version() < version::spoken() {
+        if common_version.is_none()
+            && !catalog.is_initialized()
+            && catalog.version() < version::supported()
+        {
             return None;
         }
-        let change = feed_writer.change(catalog, is_alone, told);
-        let change = change.or_else(|| feed_writer.default_user_reset(catalog));
+        let change = proposer.change(catalog, is_standalone, common_version);
+        let change = change.or_else(|| proposer.default_user_reset(catalog));
         match change {
-            Some(_) => feed_writer.proposed_ms.set(Some(clock::steady_ms())),
-            None if catalog.has_begun() => feed_writer.forget_lines(catalog),
+            Some(_) => proposer.proposed_ms.set(Some(clock::monotonic_ms())),
+            None if catalog.is_initialized() => proposer.discard_config(catalog),
             None => {}
         }
         change

@@ -20,46 +20,46 @@ use crate::rt;
 use super::Raft;
 
 /// After how long a node that starts says that it is behind, and how often it tells how far it is.
-const BEHIND_AFTER: Duration = Duration::from_millis(500);
-const TOLD_EVERY: Duration = Duration::from_secs(5);
+const LAGGING_AFTER: Duration = Duration::from_millis(500);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often it looks for a leader to ask.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node's degraded state, if any.
 #[derive(Default)]
-pub struct Condition {
+pub struct NodeHealth {
     /// Much was written while the node was away.
-    is_behind: Rc<Cell<bool>>,
+    is_lagging: Rc<Cell<bool>>,
     /// Its disk was full or stalled at the last check.
     is_disk_degraded: Cell<bool>,
     /// [`Cluster::are_votes_withheld`] at the last tick.
     pub(super) are_votes_withheld: Cell<bool>,
     /// The lead is being left to another node.
-    is_leaving: Rc<Cell<bool>>,
+    is_transferring: Rc<Cell<bool>>,
     /// The first read index since the start, until it is taken: entries up to it are replayed.
     replay_end: Rc<Cell<Option<u64>>>,
     /// The same from then on, until it has been delivered.
     first_read_index: Cell<Option<u64>>,
 }
 
-impl Condition {
+impl NodeHealth {
     /// Of a node that starts. A member of a cluster says how it catches up with the others.
-    pub fn of_start(cluster: Option<&Rc<Cluster>>) -> Condition {
-        let condition = Condition::default();
+    pub fn start(cluster: Option<&Rc<Cluster>>) -> NodeHealth {
+        let health = NodeHealth::default();
         let Some(cluster) = cluster else {
             // It serves nobody before it has replayed its log.
-            condition.replay_end.set(Some(0));
-            return condition;
+            health.replay_end.set(Some(0));
+            return health;
         };
-        let (rpc, is_behind) = (cluster.rpc.clone(), condition.is_behind.clone());
-        let replay_end = Some(condition.replay_end.clone());
+        let (rpc, is_lagging) = (cluster.rpc.clone(), health.is_lagging.clone());
+        let replay_end = Some(health.replay_end.clone());
         rt::spawn(async move {
-            if catch_up(rpc, is_behind, replay_end).await {
+            if catch_up(rpc, is_lagging, replay_end).await {
                 tracing::info!("ready to accept connections");
             }
         });
-        condition
+        health
     }
 
     /// The last log index that is older than this start, once, when it has become known.
@@ -84,116 +84,116 @@ impl Condition {
 
     /// Whether the node is loading what was written while it was away.
     pub fn is_loading(&self) -> bool {
-        self.is_behind.get()
+        self.is_lagging.get()
     }
 }
 
 /// Answers whether the node has caught up, and not stopped before. `first_index` gets the first read index.
 async fn catch_up(
     rpc: Rc<Rpc>,
-    is_behind: Rc<Cell<bool>>,
+    is_lagging: Rc<Cell<bool>>,
     mut first_index: Option<Rc<Cell<Option<u64>>>>,
 ) -> bool {
-    let mut told = None;
+    let mut logged_at = None;
     while rpc.group.state().role != Role::Down {
         let Some(index) = rpc.read_index().await else {
-            rt::sleep(ASK_EVERY).await;
+            rt::sleep(POLL_INTERVAL).await;
             continue;
         };
         if let Some(first_index) = first_index.take() {
             first_index.set(Some(index));
             rpc.sequencer.parker.notify();
         }
-        let soon = Instant::now() + BEHIND_AFTER;
-        if rpc.group.wait_applied(index, soon).await.is_ok() {
-            is_behind.set(false);
+        let deadline = Instant::now() + LAGGING_AFTER;
+        if rpc.group.wait_applied(index, deadline).await.is_ok() {
+            is_lagging.set(false);
             return true;
         }
-        is_behind.set(true);
-        tell(&rpc.group, index, &mut told);
+        is_lagging.set(true);
+        log_progress(&rpc.group, index, &mut logged_at);
     }
     false
 }
 
 /// Says how far a node has come, not too often.
-fn tell(group: &Group, last: u64, told: &mut Option<Instant>) {
-    if told.is_none_or(|at| at.elapsed() > TOLD_EVERY) {
-        *told = Some(Instant::now());
+fn log_progress(group: &Group, last: u64, logged_at: &mut Option<Instant>) {
+    if logged_at.is_none_or(|at| at.elapsed() > PROGRESS_LOG_INTERVAL) {
+        *logged_at = Some(Instant::now());
         let applied = group.applied_index().unwrap_or(0);
         tracing::info!("catching up: applied log entry {applied} of {last}");
     }
 }
 
 /// Says how a node replays its log, for as long as somebody waits for that.
-pub async fn tell_replay(group: &Group) {
-    let mut told = Some(Instant::now());
+pub async fn log_replay_progress(group: &Group) {
+    let mut logged_at = Some(Instant::now());
     loop {
-        rt::sleep(ASK_EVERY).await;
+        rt::sleep(POLL_INTERVAL).await;
         let last = group.state().last_index.unwrap_or(0);
-        tell(group, last, &mut told);
+        log_progress(group, last, &mut logged_at);
     }
 }
 
 impl Raft {
     /// Why not everything can be served now.
-    pub fn trouble(&self) -> Option<Unavailable> {
-        if let Some(why) = self.group.failure() {
-            return Some(Unavailable::Poisoned(why));
+    pub fn degraded_reason(&self) -> Option<Unavailable> {
+        if let Some(reason) = self.group.failure() {
+            return Some(Unavailable::Poisoned(reason));
         }
         if self.group.is_witness() {
             return Some(Unavailable::Witness);
         }
-        if let Some(why) = self.log.lacks_room() {
-            return Some(Unavailable::NoRoom(why));
+        if let Some(reason) = self.log.disk_full_reason() {
+            return Some(Unavailable::DiskFull(reason));
         }
         if self.group.is_disk_stalled() && !self.group.is_leader() && self.group.has_quorum() {
             return Some(Unavailable::Busy("the disk of this node is stalled"));
         }
-        self.condition.is_loading().then_some(Unavailable::Loading)
+        self.health.is_loading().then_some(Unavailable::Loading)
     }
 
     /// Where the disk is full or stalled, has another node lead. About ten times a second.
-    pub fn look_at_room(&self) {
-        let lacks_room = self.log.lacks_room().is_some();
-        let is_degraded = lacks_room || self.group.is_disk_stalled();
-        self.group.decline_lead(is_degraded);
+    pub fn check_disk(&self) {
+        let is_disk_full = self.log.disk_full_reason().is_some();
+        let is_degraded = is_disk_full || self.group.is_disk_stalled();
+        self.group.decline_leadership(is_degraded);
         match (
-            self.condition.is_disk_degraded.replace(is_degraded),
+            self.health.is_disk_degraded.replace(is_degraded),
             is_degraded,
         ) {
-            (false, true) if !lacks_room => {
+            (false, true) if !is_disk_full => {
                 tracing::warn!("disk stalled: no write has completed for {DISK_STALL_MS} ms");
             }
             // A leader has missed nothing.
-            (true, false) if !self.group.is_leader() => self.catch_up_after_room(),
+            (true, false) if !self.group.is_leader() => self.catch_up_after_disk_recovery(),
             _ => {}
         }
-        let leads = self.group.is_leader() && !self.is_alone();
-        if !is_degraded || !leads || self.condition.is_leaving.replace(true) {
+        let leads = self.group.is_leader() && !self.is_standalone();
+        if !is_degraded || !leads || self.health.is_transferring.replace(true) {
             return;
         }
-        let (group, is_leaving) = (self.group.clone(), self.condition.is_leaving.clone());
+        let (group, is_transferring) = (self.group.clone(), self.health.is_transferring.clone());
         rt::spawn(async move {
             match group.transfer(None).await {
-                Ok(leader) if lacks_room => {
+                Ok(leader) if is_disk_full => {
                     tracing::info!("disk full: leadership transferred to {}", leader.address);
                 }
                 Ok(leader) => tracing::info!("leadership transferred to {}", leader.address),
-                Err(why) => tracing::debug!("leadership transfer failed: {why}"),
+                Err(reason) => tracing::debug!("leadership transfer failed: {reason}"),
             }
-            is_leaving.set(false);
+            is_transferring.set(false);
         });
     }
 
     /// There is room again. What was written meanwhile is missing here.
-    fn catch_up_after_room(&self) {
-        if self.is_alone() || self.condition.is_behind.replace(true) {
+    fn catch_up_after_disk_recovery(&self) {
+        if self.is_standalone() || self.health.is_lagging.replace(true) {
             return;
         }
         if let Some(cluster) = &self.cluster {
-            let (rpc, is_behind) = (cluster.rpc.clone(), self.condition.is_behind.clone());
+            let (rpc, is_lagging) = (cluster.rpc.clone(), self.health.is_lagging.clone());
             rt::spawn(async move {
-                if catch_up(rpc, is_behind, None).await {
+                if catch_up(rpc, is_lagging, None).await {
                     tracing::info!(
                         "this node has caught up and stopped proxying its clients to the leader"
                     );

@@ -15,7 +15,7 @@ use crate::limits::{
 };
 
 use super::Raft;
-use super::growth::TRY_AGAIN_MS;
+use super::growth::RETRY_MS;
 
 /// The state between two ticks.
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl Raft {
             return false;
         };
         let (machine, state) = (&self.state_machine, &self.disk_space);
-        let is_receiving = machine.incoming.is_under_way();
+        let is_receiving = machine.incoming.is_in_progress();
         if (space.is_waiting || self.log.bytes() > space.free_bytes) && !is_receiving {
             self.group.reclaim_log();
         }
@@ -94,7 +94,7 @@ impl Raft {
             });
         let pause_ms = match (has_failed, is_too_large) {
             (false, _) => 0,
-            (true, false) => TRY_AGAIN_MS,
+            (true, false) => RETRY_MS,
             (true, true) => CHECKPOINT_NO_SPACE_RETRY_MS,
         };
         let starts = is_possible

@@ -7,7 +7,7 @@
 use super::state_machine::StateMachine;
 
 /// How long after the last try the next may begin, in ms.
-pub(super) const TRY_AGAIN_MS: u64 = 1000;
+pub(super) const RETRY_MS: u64 = 1000;
 
 /// How far the log has come, and when to look.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,21 +20,21 @@ pub struct Growth {
 }
 
 impl Growth {
-    fn look(&mut self, log_bytes: u64) {
+    fn sample(&mut self, log_bytes: u64) {
         self.grown_bytes += log_bytes.saturating_sub(self.log_bytes);
         self.log_bytes = log_bytes;
     }
 
     /// A checkpoint begins, by itself or because somebody asked for it. Answers what it covers, for
-    /// [`Growth::count_again`].
-    pub fn begin(&mut self) -> u64 {
+    /// [`Growth::restore`].
+    pub fn take(&mut self) -> u64 {
         std::mem::take(&mut self.grown_bytes)
     }
 
     /// It came to nothing.
-    pub fn count_again(&mut self, covered_bytes: u64, now_ms: u64) {
+    pub fn restore(&mut self, covered_bytes: u64, now_ms: u64) {
         self.grown_bytes += covered_bytes;
-        self.try_after_ms = now_ms + TRY_AGAIN_MS;
+        self.try_after_ms = now_ms + RETRY_MS;
     }
 
     /// By how much the log has grown since the last checkpoint began.
@@ -43,7 +43,7 @@ impl Growth {
     }
 
     /// Another node's checkpoint covers all that the log has.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         self.grown_bytes = 0;
     }
 }
@@ -52,15 +52,15 @@ impl StateMachine {
     /// Whether a checkpoint is to begin, with a log of so many bytes. It then counts as tried. To
     /// be asked about ten times a second.
     pub fn take_due(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
-        let next_bytes = self.store.newest().map_or(0, |meta| meta.next_bytes());
+        let next_bytes = self.store.newest().map_or(0, |meta| meta.next_cost_bytes());
         let mut status = self.status.borrow_mut();
-        status.growth.look(log_bytes);
-        let is_idle = !self.is_writing() && !self.incoming.is_under_way();
+        status.growth.sample(log_bytes);
+        let is_idle = !self.is_writing() && !self.incoming.is_in_progress();
         let is_due = status.growth.grown_bytes > log_bytes_max.max(next_bytes)
             && self.sequencer.position().index > status.last_index
             && now_ms >= status.growth.try_after_ms;
         if is_idle && is_due {
-            status.growth.try_after_ms = now_ms + TRY_AGAIN_MS;
+            status.growth.try_after_ms = now_ms + RETRY_MS;
         }
         is_idle && is_due
     }
@@ -92,13 +92,13 @@ mod tests {
     }
 
     /// Makes a checkpoint of nothing at `index`, or gives it up.
-    async fn checkpoint(state_machine: &StateMachine, index: u64, gives_up: bool) -> bool {
+    async fn checkpoint(state_machine: &StateMachine, index: u64, aborts: bool) -> bool {
         let position = Position {
             term: 1,
             leader: 7,
             index,
         };
-        state_machine.sequencer.begin_at(position);
+        state_machine.sequencer.start_at(position);
         let shard = async {
             let delivery = loop {
                 match state_machine.sequencer.next_outgoing() {
@@ -106,33 +106,33 @@ mod tests {
                     _ => rt::sleep(Duration::from_millis(1)).await,
                 }
             };
-            if gives_up {
-                state_machine.give_up_capture();
+            if aborts {
+                state_machine.abort_capture();
             } else {
                 let (mut keyspace, mut chunk) = (Keyspace::new(3), Vec::new());
-                keyspace.begin_capture(None, 1 << 20);
+                keyspace.start_capture(None, 1 << 20);
                 assert!(keyspace.capture_slice(1 << 20, &mut chunk) == Slice::Last);
                 delivery.capture.as_ref().unwrap().put(chunk).await.unwrap();
             }
             state_machine.captured(Ok(()));
         };
-        let (made, ()) = futures::join!(state_machine.build_checkpoint(position), shard);
-        made.is_ok()
+        let (result, ()) = futures::join!(state_machine.build_checkpoint(position), shard);
+        result.is_ok()
     }
 
     /// One that comes to nothing is due again after a second, not when the log has grown by as much
     /// once more; one that was asked for, and one that another node sent, count as any.
     #[test]
-    fn what_no_checkpoint_covers_stays_due() {
+    fn failed_checkpoint_is_retried_without_further_log_growth() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         run_test(async move {
             let state_machine = state_machine(store);
             let mut log_bytes = LOG_BYTES_MAX;
             let due = |log_bytes, in_ms| {
-                state_machine.take_due(log_bytes, LOG_BYTES_MAX, clock::steady_ms() + in_ms)
+                state_machine.take_due(log_bytes, LOG_BYTES_MAX, clock::monotonic_ms() + in_ms)
             };
-            state_machine.sequencer.begin_at(Position {
+            state_machine.sequencer.start_at(Position {
                 index: 1,
                 ..Position::default()
             });
@@ -146,17 +146,17 @@ mod tests {
             assert!(!checkpoint(&state_machine, 3, true).await);
             // One that is asked for covers it as well.
             assert!(checkpoint(&state_machine, 4, false).await);
-            state_machine.sequencer.begin_at(Position {
+            state_machine.sequencer.start_at(Position {
                 index: 5,
                 ..Position::default()
             });
-            let next_bytes = state_machine.store.newest().unwrap().next_bytes();
+            let next_bytes = state_machine.store.newest().unwrap().next_cost_bytes();
             let grown = LOG_BYTES_MAX.max(next_bytes);
             log_bytes += grown;
             assert!(!due(log_bytes, 4000));
             log_bytes += 1;
             assert!(due(log_bytes, 6000));
-            state_machine.note_installed(4);
+            state_machine.record_install(4);
             assert!(!due(log_bytes, 8000), "the other node's covers it");
         });
     }

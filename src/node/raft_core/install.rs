@@ -40,7 +40,7 @@ pub struct Incoming {
     staged: Rc<Staged>,
     next_number: Cell<u64>,
     /// Who waits for the end of the node's own checkpoint.
-    own_ends: RefCell<Vec<oneshot::Sender<()>>>,
+    waiters: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
 /// A checkpoint that was received to its end, under the number that its stream bears.
@@ -49,12 +49,12 @@ struct Staged(RefCell<Option<(u64, Import)>>);
 
 impl Staged {
     fn claim(&self, token: &[u8]) -> Option<Import> {
-        let mut place = self.0.borrow_mut();
-        let (number, import) = place.take()?;
+        let mut staged = self.0.borrow_mut();
+        let (number, import) = staged.take()?;
         if token == number.to_le_bytes() {
             return Some(import);
         }
-        *place = Some((number, import));
+        *staged = Some((number, import));
         None
     }
 }
@@ -63,7 +63,7 @@ impl Staged {
 /// installed, the checkpoint is given up.
 struct Token {
     number: u64,
-    given: bool,
+    has_yielded: bool,
     staged: Rc<Staged>,
 }
 
@@ -71,7 +71,7 @@ impl Stream for Token {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let first = !std::mem::replace(&mut self.given, true);
+        let first = !std::mem::replace(&mut self.has_yielded, true);
         Poll::Ready(first.then(|| Ok(Bytes::copy_from_slice(&self.number.to_le_bytes()))))
     }
 }
@@ -93,29 +93,29 @@ impl Drop for Receiving<'_> {
 
 impl Incoming {
     /// Whether the node's own checkpoints have to wait.
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_in_progress(&self) -> bool {
         self.busy.get() || self.staged.0.borrow().is_some()
     }
 
-    fn begin(&self) -> io::Result<Receiving<'_>> {
+    fn lock(&self) -> io::Result<Receiving<'_>> {
         if self.busy.replace(true) {
-            return Err(refused());
+            return Err(busy_error());
         }
         Ok(Receiving(self))
     }
 
     /// The node's own checkpoint has ended.
-    pub fn own_ended(&self) {
-        for waiting in self.own_ends.take() {
+    pub fn on_local_checkpoint_done(&self) {
+        for waiter in self.waiters.take() {
             // Who does not wait any more was cancelled.
-            let _ = waiting.send(());
+            let _ = waiter.send(());
         }
     }
 }
 
-fn refused() -> io::Error {
-    let why = "receiving a checkpoint from another node";
-    io::Error::new(io::ErrorKind::WouldBlock, why)
+fn busy_error() -> io::Error {
+    let message = "receiving a checkpoint from another node";
+    io::Error::new(io::ErrorKind::WouldBlock, message)
 }
 
 impl StateMachine {
@@ -123,53 +123,53 @@ impl StateMachine {
     ///
     /// # Errors
     /// While one of another node is under way.
-    pub async fn clear_the_way(&self) -> io::Result<()> {
-        if self.incoming.is_under_way() {
-            return Err(refused());
+    pub async fn wait_for_store(&self) -> io::Result<()> {
+        if self.incoming.is_in_progress() {
+            return Err(busy_error());
         }
         // What was written before may still be cleared away.
         self.store.idle().await;
         // One may have begun to come meanwhile: it waits for this one's end.
-        if self.incoming.is_under_way() {
-            return Err(refused());
+        if self.incoming.is_in_progress() {
+            return Err(busy_error());
         }
         Ok(())
     }
 
     /// Ends a checkpoint of the node's own that is under way, and waits until it has.
-    async fn give_up_own(&self) {
-        self.give_up_capture();
-        self.own_end().await;
+    async fn abort_local_checkpoint(&self) {
+        self.abort_capture();
+        self.wait_for_local_checkpoint().await;
     }
 
     /// Waits until no checkpoint of the node's own is under way.
-    pub async fn own_end(&self) {
+    pub async fn wait_for_local_checkpoint(&self) {
         while self.is_writing() {
-            let (ended, end) = oneshot::channel();
-            self.incoming.own_ends.borrow_mut().push(ended);
+            let (sender, receiver) = oneshot::channel();
+            self.incoming.waiters.borrow_mut().push(sender);
             // The sender goes only with the node.
-            let _ = end.await;
+            let _ = receiver.await;
         }
     }
 
     /// Writes what another node sends beside this node's own checkpoint. Answers with a stream
     /// that stands for it, for [`StateMachine::install_received`].
-    pub async fn receive_pieces(&self, meta: CheckpointMeta, pieces: Chunks) -> io::Result<Chunks> {
+    pub async fn receive_chunks(&self, meta: CheckpointMeta, chunks: Chunks) -> io::Result<Chunks> {
         if self.incoming.staged.0.borrow().is_some() {
-            return Err(refused());
+            return Err(busy_error());
         }
-        let _receiving = self.incoming.begin()?;
-        self.give_up_own().await;
+        let _receiving = self.incoming.lock()?;
+        self.abort_local_checkpoint().await;
         self.store.idle().await;
         let mut import = self.store.import(self.origin_of(&meta))?;
-        import.take_all(pieces).await?;
+        import.receive_all(chunks).await?;
         let number = self.incoming.next_number.get();
         self.incoming.next_number.set(number + 1);
         let staged = self.incoming.staged.clone();
         *staged.0.borrow_mut() = Some((number, import));
         let token = Token {
             number,
-            given: false,
+            has_yielded: false,
             staged,
         };
         Ok(token.boxed_local())
@@ -199,15 +199,15 @@ impl StateMachine {
     ///
     /// # Errors
     /// If the node stops meanwhile.
-    pub async fn install_place(&self, meta: CheckpointMeta) -> io::Result<()> {
-        self.give_up_own().await;
+    pub async fn install_position(&self, meta: CheckpointMeta) -> io::Result<()> {
+        self.abort_local_checkpoint().await;
         *self.membership.borrow_mut() = meta.membership;
         self.sequencer.skipped(meta.position);
         // An error would stop the group until a restart. Each failure is logged.
         while self.build_checkpoint(meta.position).await.is_err() {
             self.back_off().await?;
         }
-        self.note_installed(meta.position.index);
+        self.record_install(meta.position.index);
         Ok(())
     }
 
@@ -218,27 +218,27 @@ impl StateMachine {
     pub async fn install_received(
         &self,
         meta: CheckpointMeta,
-        mut pieces: Chunks,
+        mut chunks: Chunks,
     ) -> io::Result<()> {
-        let first = pieces.next().await;
+        let first = chunks.next().await;
         let token = first.as_ref().and_then(|first| first.as_deref().ok());
         let staged = token.and_then(|token| self.incoming.staged.claim(token));
         let import = match staged {
             Some(import) => import,
             None => {
-                let pieces = stream::iter(first).chain(pieces).boxed_local();
-                let mut token = self.receive_pieces(meta.clone(), pieces).await?;
+                let chunks = stream::iter(first).chain(chunks).boxed_local();
+                let mut token = self.receive_chunks(meta.clone(), chunks).await?;
                 let number = token.next().await.transpose()?.unwrap_or_default();
-                self.incoming.staged.claim(&number).ok_or_else(refused)?
+                self.incoming.staged.claim(&number).ok_or_else(busy_error)?
             }
         };
         // Until the shards have it: a checkpoint of their old state would come behind this one.
-        let _receiving = self.incoming.begin()?;
+        let _receiving = self.incoming.lock()?;
         import.finish().await?;
         *self.membership.borrow_mut() = meta.membership;
-        let supply = loop {
-            match self.store.supply(self.shards) {
-                Ok(supply) => break Arc::new(supply),
+        let reader = loop {
+            match self.store.snapshot_reader(self.shards) {
+                Ok(reader) => break Arc::new(reader),
                 // A full disk has closed the store while it removed the previous checkpoint.
                 Err(error) => {
                     tracing::warn!(%error, "cannot read the received checkpoint; retrying")
@@ -246,10 +246,10 @@ impl StateMachine {
             }
             self.back_off().await?;
         };
-        self.replicas.replaced();
-        self.sequencer.replace(meta.position, supply.clone());
-        supply.whole().await?;
-        self.note_installed(meta.position.index);
+        self.replicas.force_full_resync();
+        self.sequencer.replace(meta.position, reader.clone());
+        reader.completed().await?;
+        self.record_install(meta.position.index);
         tracing::info!(
             index = meta.position.index,
             "installed a checkpoint from another node"

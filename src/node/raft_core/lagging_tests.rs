@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::checkpoint::Store;
-use crate::checkpoint::tests::copy_at_once;
+use crate::checkpoint::tests::crash_copy;
 use crate::command::{Listener, Spec, by_name, mutation};
 use crate::keyspace::OrderSlice;
 use crate::metrics::Timing;
 use crate::node::Sequencer;
 use crate::node::order::entry::HEAD_BYTES;
 use crate::node::order::sequencer::Outgoing;
-use crate::node::order::submission::{Submission, nobodys};
+use crate::node::order::submission::{Submission, internal_caller};
 use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
 use crate::raft::{Applier, Group, GroupOptions, Member};
 use crate::resp::{Args, Reply};
 use crate::rt::{self, Doorbell, Parker};
-use crate::shard::{Caller, Captured, Host, Shard, ShardMessage, WaiterId};
+use crate::shard::{Caller, CaptureStep, Host, Shard, ShardMessage, WaiterId};
 use crate::slot::slot_of;
 use crate::value::Digest;
 
@@ -30,11 +30,11 @@ const SHARDS: usize = 2;
 const SEED: u64 = 5;
 
 /// Nobody waits for replies, and no command here is over several shards.
-struct Nowhere;
+struct NullHost;
 
-impl Listener for Nowhere {}
+impl Listener for NullHost {}
 
-impl Host for Nowhere {
+impl Host for NullHost {
     fn reply(&mut self, _origin: usize, _item: &Caller, _write: &mut dyn FnMut(&mut Vec<u8>)) {}
 
     fn send(&mut self, _shard: usize, _message: ShardMessage) {
@@ -43,27 +43,35 @@ impl Host for Nowhere {
 
     fn digested(&mut self, _index: u64, _slice: OrderSlice, _digest: Digest, _us: u64) {}
 
-    fn is_turn_over(&self) -> bool {
+    fn should_yield(&self) -> bool {
         false
     }
 
     fn time(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
-        Timing::begin(true, &mut 0)
+        Timing::start(true, &mut 0)
     }
 
-    fn ran(&mut self, _: &Spec, _: Args<'_>, _: Option<&Caller>, _: Timing, _: &Reply<'_>) {}
+    fn record_command(
+        &mut self,
+        _: &Spec,
+        _: Args<'_>,
+        _: Option<&Caller>,
+        _: Timing,
+        _: &Reply<'_>,
+    ) {
+    }
 
-    fn waits(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
+    fn blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
         false
     }
 
-    fn wrote(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
+    fn served_at(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _asked: (usize, u64), _did: bool) {}
+    fn unblocked(&mut self, _request: (usize, u64), _was_blocked: bool) {}
 }
 
 /// What outlives a node's restarts.
-struct Kept {
+struct NodeDisk {
     id: u64,
     dir: RefCell<tempfile::TempDir>,
     log: Rc<MemoryLog>,
@@ -80,14 +88,14 @@ struct Running {
 }
 
 impl Running {
-    async fn start(lan: &Rc<Lan>, kept: &Kept) -> Running {
+    async fn start(lan: &Rc<Lan>, disk: &NodeDisk) -> Running {
         let parker = Parker::new(Doorbell::new().unwrap());
-        let sequencer = Rc::new(Sequencer::new(kept.id, parker));
+        let sequencer = Rc::new(Sequencer::new(disk.id, parker));
         // What a crash leaves: the run before still has its files open.
         let left = tempfile::tempdir().unwrap();
-        while copy_at_once(kept.dir.borrow().path(), left.path()).is_none() {}
+        while crash_copy(disk.dir.borrow().path(), left.path()).is_none() {}
         let store = Arc::new(Store::open(left.path()).unwrap());
-        *kept.dir.borrow_mut() = left;
+        *disk.dir.borrow_mut() = left;
         let shards = load(&store);
         let state_machine = Rc::new(StateMachine::new(
             sequencer.clone(),
@@ -97,8 +105,8 @@ impl Running {
             Rc::default(),
         ));
         let members = (1..=3).map(|id| Member::new(id, format!("node-{id}")));
-        let options = GroupOptions::member(kept.id, members.collect());
-        let (log, votes) = (kept.log.clone(), kept.votes.clone());
+        let options = GroupOptions::member(disk.id, members.collect());
+        let (log, votes) = (disk.log.clone(), disk.votes.clone());
         let group = start_on(lan, options, log, votes, state_machine.clone()).await;
         let running = Running {
             group,
@@ -108,18 +116,18 @@ impl Running {
             shards: Rc::new(RefCell::new(shards)),
             stopped: Rc::default(),
         };
-        running.spawn_turns();
+        running.spawn_event_loop();
         running
     }
 
     /// What the cores' main tasks do in a node.
-    fn spawn_turns(&self) {
+    fn spawn_event_loop(&self) {
         let (group, sequencer) = (self.group.clone(), self.sequencer.clone());
         let (state_machine, shards) = (self.state_machine.clone(), self.shards.clone());
         let stopped = self.stopped.clone();
         rt::spawn(async move {
             while !stopped.get() {
-                sequencer.propose(&group, crate::clock::steady_ms());
+                sequencer.propose(&group, crate::clock::monotonic_ms());
                 let mut outgoing = Vec::new();
                 while let Some(next) = sequencer.next_outgoing() {
                     outgoing.push(next);
@@ -130,9 +138,9 @@ impl Running {
                             shard.deliver(delivery.clone());
                         }
                     }
-                    shard.run(&mut Nowhere);
-                    shard.replace_turn(0, &mut Nowhere);
-                    if let Captured::End(result) = shard.capture_turn(16 * 1024) {
+                    shard.run(&mut NullHost);
+                    shard.replace_step(0, &mut NullHost);
+                    if let CaptureStep::End(result) = shard.capture_step(16 * 1024) {
                         state_machine.captured(result);
                     }
                 }
@@ -155,7 +163,7 @@ impl Running {
             let arguments = [&[key.as_bytes()], value].concat();
             let slot = slot_of(key.as_bytes());
             mutation::write_slices(&mut submission.commands, id, slot, 0, &arguments);
-            submission.local.callers.push(nobodys(0));
+            submission.local.callers.push(internal_caller(0));
         }
         self.sequencer.submit(submission);
         until("an entry", || self.sequencer.position().index > before).await;
@@ -197,15 +205,15 @@ fn load(store: &Store) -> Vec<Shard> {
     shards.map(|shard| shard.into_inner().unwrap()).collect()
 }
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "never: {what}");
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < Duration::from_secs(20), "never: {what}");
         rt::sleep(Duration::from_millis(2)).await;
     }
 }
 
-async fn agree(nodes: &[&Running]) {
+async fn wait_for_equal_digests(nodes: &[&Running]) {
     let equal = || {
         let digests: Vec<_> = nodes.iter().map(|node| node.digest()).collect();
         digests[0].is_some() && digests.iter().all(|one| *one == digests[0])
@@ -218,11 +226,11 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn a_node_behind_the_purged_log_is_given_the_checkpoint_and_goes_on() {
+fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
     run(async {
         let lan = Lan::new();
-        let kept: Vec<Kept> = (1..=3)
-            .map(|id| Kept {
+        let disk: Vec<NodeDisk> = (1..=3)
+            .map(|id| NodeDisk {
                 id,
                 dir: RefCell::new(tempfile::tempdir().unwrap()),
                 log: MemoryLog::new(),
@@ -230,22 +238,22 @@ fn a_node_behind_the_purged_log_is_given_the_checkpoint_and_goes_on() {
             })
             .collect();
         let mut nodes = Vec::new();
-        for kept in &kept {
-            nodes.push(Running::start(&lan, kept).await);
+        for disk in &disk {
+            nodes.push(Running::start(&lan, disk).await);
         }
         until("a leader", || nodes.iter().any(|one| one.group.is_leader())).await;
-        let leads = nodes.iter().position(|one| one.group.is_leader()).unwrap();
-        nodes[leads].write("set", 0..500, &[b"first"]).await;
-        agree(&nodes.iter().collect::<Vec<_>>()).await;
+        let leader_index = nodes.iter().position(|one| one.group.is_leader()).unwrap();
+        nodes[leader_index].write("set", 0..500, &[b"first"]).await;
+        wait_for_equal_digests(&nodes.iter().collect::<Vec<_>>()).await;
 
         // One is away while keys change, come and go, and the log of that is forgotten.
-        let away = (leads + 1) % 3;
-        lan.cut(kept[away].id);
-        let gone = nodes.remove(away);
-        let old = gone.digest();
-        gone.stop().await;
-        let leads = nodes.iter().position(|one| one.group.is_leader()).unwrap();
-        let leader = &nodes[leads];
+        let lagging = (leader_index + 1) % 3;
+        lan.isolate(disk[lagging].id);
+        let stopped = nodes.remove(lagging);
+        let old = stopped.digest();
+        stopped.stop().await;
+        let leader_index = nodes.iter().position(|one| one.group.is_leader()).unwrap();
+        let leader = &nodes[leader_index];
         leader.write("set", 300..4000, &[&[7; 200]]).await;
         leader.write("del", 0..100, &[]).await;
         leader.write("expire", 100..200, &[b"1000000"]).await;
@@ -256,21 +264,21 @@ fn a_node_behind_the_purged_log_is_given_the_checkpoint_and_goes_on() {
             .write("set", 4000..4100, &[b"behind the checkpoint"])
             .await;
 
-        let back = Running::start(&lan, &kept[away]).await;
-        lan.heal(kept[away].id);
-        agree(&[leader, &back]).await;
-        assert_ne!(back.digest(), old);
-        let newest = back.store.newest().unwrap();
+        let returned = Running::start(&lan, &disk[lagging]).await;
+        lan.heal(disk[lagging].id);
+        wait_for_equal_digests(&[leader, &returned]).await;
+        assert_ne!(returned.digest(), old);
+        let newest = returned.store.newest().unwrap();
         assert!(newest.received && newest.origin.index == meta.position.index);
         leader.write("set", 0..50, &[b"later"]).await;
-        agree(&[&nodes[0], &nodes[1], &back]).await;
+        wait_for_equal_digests(&[&nodes[0], &nodes[1], &returned]).await;
 
         // It starts again from what it was given.
-        back.stop().await;
-        let again = Running::start(&lan, &kept[away]).await;
-        assert_eq!(again.state_machine.checkpoint(), Some(meta));
-        agree(&[leader, &again]).await;
-        for node in nodes.into_iter().chain([again]) {
+        returned.stop().await;
+        let restarted = Running::start(&lan, &disk[lagging]).await;
+        assert_eq!(restarted.state_machine.checkpoint(), Some(meta));
+        wait_for_equal_digests(&[leader, &restarted]).await;
+        for node in nodes.into_iter().chain([restarted]) {
             node.stop().await;
         }
     });

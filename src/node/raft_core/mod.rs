@@ -23,7 +23,6 @@ mod growth;
 mod install;
 #[cfg(test)]
 mod lagging_tests;
-mod leaving;
 mod memory;
 mod migration;
 mod recover;
@@ -34,6 +33,7 @@ mod script_memory;
 mod stall_detector;
 mod start;
 mod state_machine;
+mod step_down;
 mod timed_log;
 mod view;
 
@@ -43,8 +43,8 @@ pub use recover::recover;
 pub use recover::recover_on;
 pub use saves::Save;
 #[cfg(feature = "sim")]
-pub use start::{Kept, start_raft_on};
-pub use start::{SEED, let_go, start_raft, stop_raft, wanted_backend};
+pub use start::{PersistentState, start_raft_on};
+pub use start::{SEED, release_store, start_raft, stop_raft, wanted_backend};
 pub use state_machine::StateMachine;
 
 use std::cell::{Cell, RefCell};
@@ -57,7 +57,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::error::Unavailable;
 use crate::limits::{
-    ALL_VOTERS_MS, LOG_RECENT_BYTES_LEAST, LOG_RECENT_BYTES_MAX, WITNESS_LOG_BYTES,
+    ALL_VOTERS_TIMEOUT_MS, LOG_RECENT_BYTES_MAX, LOG_RECENT_BYTES_MIN, WITNESS_LOG_BYTES,
 };
 use crate::log::{Log, Position};
 use crate::lua;
@@ -71,18 +71,18 @@ use crate::pubsub::Relay;
 use crate::raft::{Group, Member, group_of};
 use crate::rt;
 
-use super::cluster::acks::{Acks, Need, Want};
-use super::raft_status::{Authority, Degradation, News, NodeStatus, Proposer, RaftStatus};
+use super::cluster::acks::{AckRequirement, AckTarget, Acks};
+use super::raft_status::{Degradation, NodeStatus, Proposer, RaftRole, RaftStatus, StatusChange};
 
-use catalog::CatalogKeeper;
-use degraded::Condition;
+use catalog::CatalogProposer;
+use degraded::NodeHealth;
 use disk_space::DiskSpace;
-use leaving::Leaving;
-use memory::MemoryKeeper;
+use memory::MemoryLimits;
 use reports::Reports;
 use script_memory::ScriptMemory;
 use start::admission;
-use timed_log::Clockwork;
+use step_down::StepDown;
+use timed_log::StageTimers;
 
 /// How often what was written at `medium` is synced.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -99,23 +99,23 @@ pub struct Raft {
     pub groups: Option<Rc<Groups>>,
     pub cluster_id: Rc<ClusterId>,
     pub digests: Rc<Digests>,
-    pub catalog: CatalogKeeper,
-    pub memory: MemoryKeeper,
+    pub catalog: CatalogProposer,
+    pub memory: MemoryLimits,
     script_memory: ScriptMemory,
     pub reports: Reports,
-    pub copies: Rc<Acks>,
+    pub acks: Rc<Acks>,
     /// Set once when everything in the log was applied and a leader is known.
     pub recovered: Rc<Cell<bool>>,
     pub backend: &'static str,
-    pub clockwork: Rc<Clockwork>,
+    pub timers: Rc<StageTimers>,
     /// Shards that have not run all that the log held.
     pub shards_recovering: Cell<usize>,
     /// How fresh the other cores know the node's state to be.
-    pub fresh_told_ms: Cell<u64>,
+    pub fresh_broadcast_ms: Cell<u64>,
     /// What `INFO` shows in the place of the cluster's id.
     pub replication_id: Cell<Option<u64>>,
-    pub leaving: Leaving,
-    pub condition: Condition,
+    pub step_down: StepDown,
+    pub health: NodeHealth,
     disk_space: DiskSpace,
     /// The last leader that was known, with its address.
     pub last_leader: RefCell<Option<Member>>,
@@ -124,22 +124,22 @@ pub struct Raft {
 }
 
 impl Proposer for Group {
-    fn standing(&self) -> RaftStatus {
-        let now = Group::standing(self);
-        let authority = match now.leader {
-            _ if now.alone => Authority::Alone,
-            _ if now.failed => Authority::Down,
-            _ if now.leads => Authority::Leader {
-                has_quorum: now.has_quorum,
+    fn raft_status(&self) -> RaftStatus {
+        let current = Group::status(self);
+        let role = match current.leader {
+            _ if current.is_single_node => RaftRole::Standalone,
+            _ if current.failed => RaftRole::Down,
+            _ if current.leads => RaftRole::Leader {
+                has_quorum: current.has_quorum,
             },
             // One that is not heard any more is not asked either: what waits meanwhile was
             // certainly not done.
-            Some(leader) if now.has_quorum => Authority::Follower { leader },
-            _ => Authority::Lost,
+            Some(leader) if current.has_quorum => RaftRole::Follower { leader },
+            _ => RaftRole::Leaderless,
         };
         RaftStatus {
-            term: now.term,
-            authority,
+            term: current.term,
+            role,
         }
     }
 
@@ -155,10 +155,10 @@ impl Proposer for Group {
 impl Raft {
     /// Follows those settings that change while it runs.
     pub fn configure(&self, config: &Config) {
-        self.limit_memory(config);
+        self.apply_maxmemory(config);
         lua::warn_after_ms(config.slow_script_ms());
         let slow_ms_min = config.latency_ms_min().unwrap_or(0);
-        self.clockwork.slow_ms_min.set(slow_ms_min);
+        self.timers.slow_ms_min.set(slow_ms_min);
         if let Some(cluster) = &self.cluster {
             let bytes_per_second = config.checkpoint_send_bytes_per_second();
             let transport = &cluster.rpc.transport;
@@ -169,16 +169,19 @@ impl Raft {
     }
 
     /// Proposes what waits, or sends it to who leads. Answers whether it proposed.
-    pub fn send_on(&self) -> bool {
-        let proposed = self.sequencer.propose(&self.group, clock::steady_ms());
-        for (Position { index, term, .. }, local) in self.sequencer.take_at_all() {
-            let (copies, sequencer) = (self.copies.clone(), self.sequencer.clone());
+    pub fn flush_proposals(&self) -> bool {
+        let proposed = self.sequencer.propose(&self.group, clock::monotonic_ms());
+        for (Position { index, term, .. }, local) in self.sequencer.take_awaiting_all_voters() {
+            let (acks, sequencer) = (self.acks.clone(), self.sequencer.clone());
             rt::spawn(async move {
-                let need = Need::AllVoters;
-                let patience = Duration::from_millis(ALL_VOTERS_MS);
-                let found = copies.wait(Want { index, need }, patience).await;
+                let required = AckRequirement::AllVoters;
+                let timeout = Duration::from_millis(ALL_VOTERS_TIMEOUT_MS);
+                let outcome = acks.wait(AckTarget { index, required }, timeout).await;
                 // A new group's leader cannot vouch for the old group's voters.
-                sequencer.release(local, found.is_enough && found.group == group_of(term));
+                sequencer.release(
+                    local,
+                    outcome.is_satisfied && outcome.group == group_of(term),
+                );
             });
         }
         if let Some(cluster) = &self.cluster {
@@ -196,32 +199,33 @@ impl Raft {
             true => log_bytes_max.min(WITNESS_LOG_BYTES),
             false => log_bytes_max,
         });
-        self.look_at_room();
+        self.check_disk();
         let are_votes_withheld =
             { self.cluster.as_ref() }.is_some_and(|one| one.are_votes_withheld());
-        self.condition.are_votes_withheld.set(are_votes_withheld);
-        self.sequencer.give_up(self.trouble(), are_votes_withheld);
-        self.log.keep_recent(self.recent_log_bytes());
-        self.watch_digests();
-        self.copies.look_at_voters(self.sequencer.standing().0);
-        self.report();
+        self.health.are_votes_withheld.set(are_votes_withheld);
+        self.sequencer
+            .check_timeouts(self.degraded_reason(), are_votes_withheld);
+        self.log.set_cache_limit(self.recent_log_bytes());
+        self.poll_digests();
+        self.acks.check_voters(self.sequencer.raft_status().0);
+        self.log_events();
         if let Some(cluster) = &self.cluster {
             cluster.rpc.relay.tick();
-            cluster.rpc.ask_whether_busy();
+            cluster.rpc.poll_leader_busy();
             cluster.rpc.poll_leader_clock();
         }
     }
 
     /// How much of the log's end is kept in memory.
     fn recent_log_bytes(&self) -> usize {
-        let is_alone = self.sequencer.standing().0.authority == Authority::Alone;
+        let is_standalone = self.sequencer.raft_status().0.role == RaftRole::Standalone;
         let share = match self.memory.limit().0 {
             0 => usize::MAX,
             limit => (limit / 16) as usize,
         };
-        match is_alone {
-            true => LOG_RECENT_BYTES_LEAST,
-            false => share.clamp(LOG_RECENT_BYTES_LEAST, LOG_RECENT_BYTES_MAX),
+        match is_standalone {
+            true => LOG_RECENT_BYTES_MIN,
+            false => share.clamp(LOG_RECENT_BYTES_MIN, LOG_RECENT_BYTES_MAX),
         }
     }
 
@@ -236,23 +240,23 @@ impl Raft {
         self.shards_recovering.get() == 0
     }
 
-    /// Has `stand` follow how the node stands now.
-    pub fn follow(&self, stand: &mut NodeStatus) -> News {
-        let (standing, fresh_ms) = self.sequencer.standing();
-        let voters_missing = self.copies.are_voters_missing();
-        let is_memory_full = match standing.leads() {
+    /// Has `status` follow how the node stands now.
+    pub fn refresh_status(&self, status: &mut NodeStatus) -> StatusChange {
+        let (raft_status, fresh_ms) = self.sequencer.raft_status();
+        let voters_missing = self.acks.are_voters_missing();
+        let is_memory_full = match raft_status.leads() {
             true => self.sequencer.is_memory_full(),
             false => self.memory.is_full.get(),
         };
-        let troubles = Degradation {
+        let degradation = Degradation {
             voters_missing,
             is_memory_full,
             memory_limit_bytes: self.memory.limit().0,
             clock_skew_ms: self.sequencer.clock_skew_ms(),
             withholds_vote: self.group.withholds_vote(),
-            are_votes_withheld: self.condition.are_votes_withheld.get(),
+            are_votes_withheld: self.health.are_votes_withheld.get(),
         };
-        stand.follow(standing, fresh_ms, troubles, |leader| {
+        status.update(raft_status, fresh_ms, degradation, |leader| {
             let address = self.group.address_of(leader)?;
             Some(address.client().into())
         })
@@ -262,24 +266,22 @@ impl Raft {
     pub fn has_work(&self) -> bool {
         let has_mail = || {
             let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
-            rpc.is_some_and(|rpc| rpc.relay.has_mail() || rpc.eventual.has_questions())
+            rpc.is_some_and(|rpc| rpc.relay.has_work() || rpc.eventual.has_requests())
                 || self.groups.as_ref().is_some_and(|groups| groups.has_work())
         };
-        let has_caught_up = self
-            .condition
-            .is_caught_up_at(self.sequencer.position().index);
+        let has_caught_up = self.health.is_caught_up_at(self.sequencer.position().index);
         self.sequencer.has_work() || self.recovered.get() || has_caught_up || has_mail()
     }
 
     /// As the leader of others, has digests taken and compared. About ten times a second.
-    fn watch_digests(&self) {
-        let now_ms = clock::steady_ms();
-        let (standing, _) = self.sequencer.standing();
-        let leads = Authority::Leader { has_quorum: true };
+    fn poll_digests(&self) {
+        let now_ms = clock::monotonic_ms();
+        let (raft_status, _) = self.sequencer.raft_status();
+        let active_leader = RaftRole::Leader { has_quorum: true };
         let Some(cluster) = self
             .cluster
             .as_ref()
-            .filter(|_| standing.authority == leads)
+            .filter(|_| raft_status.role == active_leader)
         else {
             return;
         };
@@ -296,9 +298,9 @@ impl Raft {
             self.sequencer.position().index,
         );
         if let Some(slice) = self.digests.due(written, last, now_ms) {
-            self.sequencer.ask_digest(slice);
+            self.sequencer.request_digest(slice);
         }
-        if self.digests.begin_comparing(now_ms) {
+        if self.digests.start_comparison(now_ms) {
             rt::spawn(cluster.rpc.clone().compare_digests());
         }
     }
@@ -306,7 +308,7 @@ impl Raft {
     /// Starts a checkpoint when the log has grown past `log_bytes_max`, or the disk is getting full. About ten times a
     /// second.
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
-        let now_ms = clock::steady_ms();
+        let now_ms = clock::monotonic_ms();
         let has_grown = !self.state_machine.is_splitting()
             && self
                 .state_machine
@@ -331,8 +333,8 @@ impl Raft {
                 let Some(log) = log.upgrade() else {
                     return;
                 };
-                let behind = log.last().is_some_and(|last| last.index > log.synced());
-                if behind && let Err(error) = log.sync().await {
+                let has_unsynced = log.last().is_some_and(|last| last.index > log.synced());
+                if has_unsynced && let Err(error) = log.sync().await {
                     tracing::error!("log fsync failed: {error}");
                     return;
                 }
@@ -344,23 +346,23 @@ impl Raft {
     pub fn persistence(&self) -> PersistenceInfo {
         let status = self.state_machine.status.borrow().clone();
         PersistenceInfo {
-            loading: self.condition.is_loading(),
+            loading: self.health.is_loading(),
             entries_since_checkpoint: self
                 .sequencer
                 .position()
                 .index
                 .saturating_sub(status.last_index),
-            checkpoint_began_ms: status.began_ms,
+            checkpoint_started_ms: status.started_ms,
             rewriting: self.state_machine.saves.is_rewriting(),
             checkpoint_scheduled: self.state_machine.saves.is_scheduled(),
             checkpoint_last_ms: status.last_ms,
-            checkpoint_last_took_ms: status.last_took_ms,
+            checkpoint_last_duration_ms: status.last_took_ms,
             checkpoint_last_failed: status.last_failed,
             checkpoints: status.complete,
             log_bytes: self.log.bytes(),
             log_recent_bytes: self.log.recent_bytes() as u64,
             log_backend: self.backend,
-            log_failure: self.group.failure().or_else(|| self.log.lacks_room()),
+            log_failure: self.group.failure().or_else(|| self.log.disk_full_reason()),
             is_disk_stalled: self.group.is_disk_stalled(),
             backup: None,
         }

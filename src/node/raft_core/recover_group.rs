@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::address::NodeAddress;
 use crate::catalog::{Change, Handover, version};
 use crate::clock;
+use crate::command::group_split::RELEASE;
 use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN, RECOVERED};
-use crate::command::partition::RELEASE;
 use crate::command::{CATALOG, mutation};
 use crate::config::{Config, Recovery};
 use crate::limits::{RECOVERY_EPOCHS, RECOVERY_OFFSETS};
@@ -26,12 +26,12 @@ use crate::node::groups::stored_map;
 use crate::node::groups::survey::Survey;
 use crate::node::order::entry::{self, EntryWriter};
 use crate::raft::{
-    Destination, EPOCH_MAX, Member, Rebirth, SurvivorState, Transport, epoch_of, group_of,
+    Destination, EPOCH_MAX, Member, RecoveryPlan, SurvivorState, Transport, epoch_of, group_of,
 };
 use crate::slot::SlotRange;
 
 /// A group that is being recovered, and what the others say.
-pub struct Place {
+pub struct GroupRecovery {
     pub survey: Survey,
     group: u16,
     /// That of the survivor's log.
@@ -42,39 +42,39 @@ pub struct Place {
     version: u16,
     learners: Vec<(Member, Option<Destination>)>,
     shared_catalog: Option<Bytes>,
-    /// See [`Place::offset_of`].
+    /// See [`GroupRecovery::offset_of`].
     epoch_offset: u32,
     /// `--assume-down`
     assumed_down: BTreeSet<u16>,
 }
 
-impl Place {
+impl GroupRecovery {
     /// What the disk says.
     ///
     /// # Errors
     /// `--as-group` names another group than the directory belongs to.
-    pub fn of(
+    pub fn load(
         meta: &Meta,
-        remains: &SurvivorState,
+        survivor: &SurvivorState,
         recovery: &Recovery,
         version: u16,
-    ) -> Result<Place, String> {
-        let term = remains.end.map_or(0, |end| end.term);
-        let (own, map) = (group_of(term), stored_map(meta));
-        let is_restored = recovery.as_group.is_some() && own == 0 && map.ids().all(|id| id == 0);
-        let group = recovery.as_group.unwrap_or(own);
-        if group != own && !is_restored {
+    ) -> Result<GroupRecovery, String> {
+        let term = survivor.end.map_or(0, |end| end.term);
+        let (local, map) = (group_of(term), stored_map(meta));
+        let is_restored = recovery.as_group.is_some() && local == 0 && map.ids().all(|id| id == 0);
+        let group = recovery.as_group.unwrap_or(local);
+        if group != local && !is_restored {
             return Err(format!(
-                "this directory has the data of group {own}, not of group {group}"
+                "this directory has the data of group {local}, not of group {group}"
             ));
         }
-        Ok(Place {
+        Ok(GroupRecovery {
             survey: Survey::new(map, cluster_id::stored(meta).filter(|_| !is_restored)),
             group,
             epoch: epoch_of(term),
             is_restored,
             version,
-            learners: remains.learners(),
+            learners: survivor.learners(),
             shared_catalog: None,
             epoch_offset: 0,
             assumed_down: recovery.down.iter().copied().collect(),
@@ -82,27 +82,27 @@ impl Place {
     }
 
     /// Asks the other groups.
-    pub async fn ask(
+    pub async fn survey_groups(
         &mut self,
         transport: &Transport,
         config: &Config,
-        own: &NodeAddress,
-        remains: &SurvivorState,
+        local: &NodeAddress,
+        survivor: &SurvivorState,
     ) {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::RecoverWithoutSurvey) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::RecoverWithoutSurvey) {
             return;
         }
-        let former = remains
+        let former = survivor
             .addresses
             .iter()
             .filter_map(|address| address.parse().ok());
         let contacts = former.chain(config.join()).chain(config.cluster_peers());
         self.survey
-            .run(transport, own, self.group, contacts.collect())
+            .run(transport, local, self.group, contacts.collect())
             .await;
         self.shared_catalog = self.survey.shared_catalog(transport).await;
-        self.epoch_offset = self.offset_of(own);
+        self.epoch_offset = self.offset_of(local);
     }
 
     /// What the node at `address` adds to the new epoch. Two nodes that are recovered before either starts cannot know of
@@ -133,32 +133,32 @@ impl Place {
     }
 
     /// The learners that do not answer, and so may have become a group.
-    fn silent_learners(&self) -> Vec<&str> {
+    fn unreachable_learners(&self) -> Vec<&str> {
         let addresses = self.learners.iter().map(|(one, _)| &one.address[..]);
         addresses
-            .filter(|address| !self.survey.has_answered(address))
+            .filter(|address| !self.survey.has_responded(address))
             .collect()
     }
 
     /// The id that the cluster keeps; `None` if it becomes a new one. It is kept too if there may be other groups, so that
     /// this one cedes their slots when it hears of them.
     pub fn cluster_id(&self) -> Option<u64> {
-        let may_have_split = self.is_third()
-            && (!self.silent_learners().is_empty() || self.missing_groups().next().is_some());
+        let may_have_split = self.supports_version_3()
+            && (!self.unreachable_learners().is_empty() || self.missing_groups().next().is_some());
         self.survey
             .cluster_id
             .filter(|_| self.is_partitioned() || may_have_split)
     }
 
     /// The groups that have not answered.
-    fn down(&self) -> BTreeSet<u16> {
+    fn down_groups(&self) -> BTreeSet<u16> {
         let ids = self.others().map(|one| one.group);
         let mut down: BTreeSet<u16> = ids.filter(|id| self.survey.leader(*id).is_none()).collect();
         let leaving = self.learners.iter().filter(|(_, to)| to.is_some());
-        let answered = leaving
+        let responsive = leaving
             .clone()
-            .filter(|(one, _)| self.survey.has_answered(&one.address));
-        if answered.count() <= leaving.count() / 2 {
+            .filter(|(one, _)| self.survey.has_responded(&one.address));
+        if responsive.count() <= leaving.count() / 2 {
             down.extend(self.open_split().map(|to| to.group));
         }
         down
@@ -171,11 +171,11 @@ impl Place {
     }
 
     /// Whether the group can go on at cluster version 3: it has reached that, or all groups have answered and speak it.
-    fn is_third(&self) -> bool {
-        let is_spoken =
-            self.survey.spoken() >= Some(version::THIRD) && version::spoken() >= version::THIRD;
+    fn supports_version_3(&self) -> bool {
+        let is_supported = self.survey.common_version() >= Some(version::THIRD)
+            && version::supported() >= version::THIRD;
         self.version >= version::THIRD
-            || is_spoken && self.is_partitioned() && self.down().is_empty()
+            || is_supported && self.is_partitioned() && self.down_groups().is_empty()
     }
 
     /// The group's members with data, as the cluster last heard of them.
@@ -220,9 +220,9 @@ impl Place {
                 "This directory was restored with slots {restored}, but group {group} has slots {slots}: restore \
                  again with --slots {slots}."
             ))
-        } else if !self.is_third()
+        } else if !self.supports_version_3()
             || survey
-                .spoken()
+                .common_version()
                 .is_some_and(|spoken| spoken < version::THIRD)
         {
             Some(
@@ -236,7 +236,7 @@ impl Place {
 
     /// What the operator has yet to say.
     pub fn missing_consent(&self) -> Option<String> {
-        let down = self.down();
+        let down = self.down_groups();
         let ids: Vec<String> = down.iter().map(u16::to_string).collect();
         (!down.is_subset(&self.assumed_down)).then(|| {
             format!(
@@ -253,7 +253,7 @@ impl Place {
             .iter()
             .filter_map(|(_, to)| to.as_ref()?.epoch);
         let highest = marked.fold(self.epoch.max(self.survey.map.highest_epoch()), u32::max);
-        match self.is_third() {
+        match self.supports_version_3() {
             true => (highest / RECOVERY_EPOCHS + 1) * RECOVERY_EPOCHS + self.epoch_offset,
             false => self.epoch,
         }
@@ -274,11 +274,11 @@ impl Place {
     }
 
     /// How the group begins. `written_ms` is the time of the log's last entry.
-    pub fn rebirth(&self, written_ms: Option<u64>) -> Rebirth {
+    pub fn recovery_plan(&self, written_ms: Option<u64>) -> RecoveryPlan {
         let commands = self.commands();
         let mut writer = EntryWriter::new(commands.len(), 1);
         writer.push(entry::LEADER, &commands);
-        Rebirth {
+        RecoveryPlan {
             group: self.group,
             epoch: self.next_epoch(),
             // The commands read neither the time nor the seed.
@@ -295,7 +295,7 @@ impl Place {
         let digits = |number: u64| number.to_string().into_bytes();
         let (next, revision) = (self.next_group(), self.survey.map.highest_revision());
         let shares_catalog = self.group == 0 && self.is_partitioned();
-        if !self.is_third() {
+        if !self.supports_version_3() {
             if let Some(next) = next {
                 push(RELEASE, &[&digits(next.group.into())]);
             }
@@ -340,7 +340,7 @@ impl Place {
 }
 
 /// Lines for the operator, each after a newline.
-impl fmt::Display for Place {
+impl fmt::Display for GroupRecovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_partitioned() {
             write!(
@@ -374,15 +374,15 @@ impl fmt::Display for Place {
                 f,
                 "\nIts log ends in a split, which may yet give the slots from {group} on to group {group}."
             )?;
-        } else if let silent @ [_, ..] = &self.silent_learners()[..] {
+        } else if let unreachable @ [_, ..] = &self.unreachable_learners()[..] {
             write!(
                 f,
                 "\nThese learners do not answer: {}. If a split has made them a group, bring them back first.",
-                silent.join(", ")
+                unreachable.join(", ")
             )?;
         }
         for group in self.missing_groups() {
-            let outcome = match self.is_third() && self.cluster_id().is_some() {
+            let outcome = match self.supports_version_3() && self.cluster_id().is_some() {
                 true => "If it returns as their owner, what was written to them here is lost.",
                 false => "It must not return.",
             };
@@ -392,7 +392,7 @@ impl fmt::Display for Place {
             )?;
         }
         if self.others().next().is_some() {
-            let whose = if self.shared_catalog.is_some() && self.is_third() {
+            let source = if self.shared_catalog.is_some() && self.supports_version_3() {
                 "the newest of any group"
             } else {
                 "this node's"
@@ -404,10 +404,10 @@ impl fmt::Display for Place {
             };
             write!(
                 f,
-                "\nUsers, functions and settings will be {whose}, {until}."
+                "\nUsers, functions and settings will be {source}, {until}."
             )?;
         }
-        if !self.is_third() {
+        if !self.supports_version_3() {
             f.write_str(
                 "\nBelow cluster version 3 clients are not told of the recovery: reset change feed consumers and \
                  drop ETags.",

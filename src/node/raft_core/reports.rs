@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::error::WITHHELD_VOTE;
 use crate::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
 use crate::node::cluster::conditions::{Conditions, Transition};
-use crate::node::cluster::event_log::{EventLog, Look};
+use crate::node::cluster::event_log::{EventLog, RaftSample};
 use crate::raft::Role;
 
 use super::Raft;
@@ -36,7 +36,7 @@ impl Reports {
 
 impl Raft {
     /// Tells what has happened in the cluster. About ten times a second.
-    pub(super) fn report(&self) {
+    pub(super) fn log_events(&self) {
         let Some(cluster) = &self.cluster else {
             return;
         };
@@ -46,15 +46,15 @@ impl Raft {
             return;
         }
         let transport = &cluster.rpc.transport;
-        let now_ms = clock::steady_ms();
-        let look = Look {
+        let now_ms = clock::monotonic_ms();
+        let sample = RaftSample {
             state: &state,
             is_connected: &|id| transport.is_connected(id),
             now_ms,
         };
-        let mut lines = self.reports.event_log.borrow_mut().look(&look);
+        let mut lines = self.reports.event_log.borrow_mut().update(&sample);
         if state.members.len() > 1 {
-            lines.extend(self.reports.stall_detector.borrow_mut().look(now_ms));
+            lines.extend(self.reports.stall_detector.borrow_mut().poll(now_ms));
         }
         for line in lines {
             match line.is_warning {
@@ -72,11 +72,13 @@ impl Raft {
         let skew_ms = self.sequencer.clock_skew_ms();
         let is_skewed = skew_ms.unsigned_abs() >= CLOCK_SKEW_WARN_MS;
         let mut condition = self.reports.clock_skew.borrow_mut();
-        match condition.follow((), is_skewed, now_ms) {
-            Some(Transition::Begins { .. }) => {
+        match condition.update((), is_skewed, now_ms) {
+            Some(Transition::Started { .. }) => {
                 tracing::warn!("clock skew detected: {}", clock::describe_skew(skew_ms));
             }
-            Some(Transition::Ends { .. }) => tracing::info!("no clock skew to the leader any more"),
+            Some(Transition::Ended { .. }) => {
+                tracing::info!("no clock skew to the leader any more")
+            }
             Some(Transition::Repeated { .. }) | None => {}
         }
     }
@@ -84,7 +86,7 @@ impl Raft {
     fn report_withheld_votes(&self, now_ms: u64) {
         let due = &self.reports.withheld_warning_ms;
         match due.get() {
-            _ if !self.condition.are_votes_withheld.get() => due.set(None),
+            _ if !self.health.are_votes_withheld.get() => due.set(None),
             None => due.set(Some(now_ms + WITHHELD_VOTE_WARN_MS)),
             Some(due_ms) if now_ms >= due_ms => {
                 due.set(Some(u64::MAX));

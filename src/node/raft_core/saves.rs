@@ -14,9 +14,9 @@ use super::Raft;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Save {
     /// SAVE: answered when it is complete.
-    Awaited,
+    Foreground,
     /// SHUTDOWN SAVE, RAFT SNAPSHOT: the same, whatever else is under way.
-    Behind,
+    Queued,
     /// BGSAVE: answered when it has begun; with SCHEDULE, also where it begins later.
     Background { schedule: bool },
     /// BGREWRITEAOF: the same.
@@ -24,13 +24,13 @@ pub enum Save {
 }
 
 /// Hears of a checkpoint once it is complete, or why there is none.
-type Told = Box<dyn FnOnce(Result<(), String>)>;
+type SaveCallback = Box<dyn FnOnce(Result<(), String>)>;
 
 /// Checkpoints that clients asked for. On the Raft core.
 #[derive(Default)]
 pub struct Saves {
     /// Those who share the next one.
-    sharing: RefCell<Vec<Told>>,
+    callbacks: RefCell<Vec<SaveCallback>>,
     /// What the checkpoint under way is, if a client asked for it.
     running: Cell<Option<Save>>,
     /// One is to follow it, whoever asks again.
@@ -39,7 +39,7 @@ pub struct Saves {
 
 impl Saves {
     /// The checkpoint under way has ended.
-    pub fn ended(&self) {
+    pub fn on_checkpoint_done(&self) {
         self.running.set(None);
     }
 
@@ -55,17 +55,17 @@ impl Saves {
 
     /// What is answered at once, if anything is, and whether a checkpoint is to begin. `is_writing`: one
     /// is under way, a client's or the node's own, which stands for the rewriting of the log.
-    fn begin(
+    fn admit(
         &self,
-        asked: Save,
+        kind: Save,
         is_writing: bool,
     ) -> Result<(Option<&'static str>, bool), &'static str> {
         let running = match self.running.get() {
             None if is_writing => Some(Save::Rewrite),
             running => running,
         };
-        let scheduled = match (asked, running) {
-            (Save::Awaited, Some(Save::Background { .. }))
+        let scheduled = match (kind, running) {
+            (Save::Foreground, Some(Save::Background { .. }))
             | (Save::Background { .. }, Some(Save::Background { .. })) => {
                 return Err("Background save already in progress");
             }
@@ -82,7 +82,7 @@ impl Saves {
             (Save::Rewrite, Some(Save::Background { .. })) => {
                 "Background append only file rewriting scheduled"
             }
-            (Save::Awaited | Save::Behind, _) => return Ok((None, true)),
+            (Save::Foreground | Save::Queued, _) => return Ok((None, true)),
             // SAVE holds up all others in Redis: they begin behind it.
             (Save::Background { .. }, _) => return Ok((Some("Background saving started"), true)),
             (Save::Rewrite, _) => {
@@ -94,65 +94,65 @@ impl Saves {
 }
 
 impl Raft {
-    /// Takes the checkpoint that a client asks for. `said` is called once: at once with what is
+    /// Takes the checkpoint that a client asks for. `respond` is called once: at once with what is
     /// answered at the beginning, with `None` once one that is awaited is complete, or with why there is
     /// none.
     pub fn save(
         &self,
-        asked: Save,
-        said: impl FnOnce(Result<Option<&'static str>, String>) + 'static,
+        kind: Save,
+        respond: impl FnOnce(Result<Option<&'static str>, String>) + 'static,
     ) {
         let saves = &self.state_machine.saves;
-        let (status, begins) = match saves.begin(asked, self.state_machine.is_writing()) {
-            Ok(begun) => begun,
-            Err(why) => return said(Err(why.to_string())),
+        let (status, starts) = match saves.admit(kind, self.state_machine.is_writing()) {
+            Ok(started) => started,
+            Err(reason) => return respond(Err(reason.to_string())),
         };
-        let mut said = Some(said);
+        let mut respond = Some(respond);
         if status.is_some()
-            && let Some(said) = said.take()
+            && let Some(respond) = respond.take()
         {
-            said(Ok(status));
+            respond(Ok(status));
         }
-        if !begins {
+        if !starts {
             return;
         }
         if !self.state_machine.is_writing() {
-            saves.running.set(Some(asked));
+            saves.running.set(Some(kind));
         }
-        let is_awaited = said.is_some();
-        let begin = move |saves: &Saves| {
+        let is_awaited = respond.is_some();
+        let on_start = move |saves: &Saves| {
             if !is_awaited {
                 saves.is_scheduled.set(false);
             }
         };
-        self.take_next(asked, begin, move |(), result| {
+        self.spawn_checkpoint(kind, on_start, move |(), result| {
             // What became of one that nobody waits for was logged.
-            if let Some(said) = said {
-                said(result.map(|()| None));
+            if let Some(respond) = respond {
+                respond(result.map(|()| None));
             }
         });
     }
 
-    /// Takes a checkpoint once the one under way has ended. `begin` is called right before, and `end` behind it
+    /// Takes a checkpoint once the one under way has ended. `on_start` is called right before, and `on_done` behind it
     /// with what that has answered.
-    fn take_next<T>(
+    fn spawn_checkpoint<T>(
         &self,
-        asked: Save,
-        begin: impl FnOnce(&Saves) -> T + 'static,
-        end: impl FnOnce(T, Result<(), String>) + 'static,
+        kind: Save,
+        on_start: impl FnOnce(&Saves) -> T + 'static,
+        on_done: impl FnOnce(T, Result<(), String>) + 'static,
     ) {
         let (group, state_machine) = (self.group.clone(), self.state_machine.clone());
         rt::spawn(async move {
-            state_machine.own_end().await;
+            state_machine.wait_for_local_checkpoint().await;
             let saves = &state_machine.saves;
-            let begun = begin(saves);
-            saves.running.set(Some(asked));
+            let started = on_start(saves);
+            saves.running.set(Some(kind));
             let result = group.checkpoint().await;
             if !state_machine.is_writing() {
                 // It may not even have begun.
-                saves.ended();
+                saves.on_checkpoint_done();
             }
-            end(begun, result.map(drop).map_err(|error| error.to_string()));
+            on_done(started, result.map(drop).map_err(|error| error.to_string()));
         });
     }
 }
@@ -167,15 +167,17 @@ impl Checkpoints for Raft {
     }
 
     /// Takes a checkpoint that begins from now on, one for all who ask before it does.
-    fn save(&self, told: impl FnOnce(Result<(), String>) + 'static) {
-        let sharing = &self.state_machine.saves.sharing;
-        sharing.borrow_mut().push(Box::new(told));
-        if sharing.borrow().len() > 1 {
+    fn save(&self, callback: impl FnOnce(Result<(), String>) + 'static) {
+        let callbacks = &self.state_machine.saves.callbacks;
+        callbacks.borrow_mut().push(Box::new(callback));
+        if callbacks.borrow().len() > 1 {
             return;
         }
-        let begin = |saves: &Saves| saves.sharing.take();
-        self.take_next(Save::Behind, begin, |sharing, result| {
-            sharing.into_iter().for_each(|told| told(result.clone()));
+        let on_start = |saves: &Saves| saves.callbacks.take();
+        self.spawn_checkpoint(Save::Queued, on_start, |callbacks, result| {
+            callbacks
+                .into_iter()
+                .for_each(|callback| callback(result.clone()));
         });
     }
 }
@@ -190,10 +192,10 @@ mod tests {
         let schedule = Save::Background { schedule: true };
         // What runs, what is asked for, how the answer at once begins (empty: there is none), whether a
         // checkpoint begins.
-        for (running, asked, status, begins) in [
+        for (running, kind, status, starts) in [
             (None, background, "Background saving started", true),
-            (None, Save::Awaited, "", true),
-            (Some(Save::Rewrite), Save::Awaited, "", true),
+            (None, Save::Foreground, "", true),
+            (Some(Save::Rewrite), Save::Foreground, "", true),
             (Some(Save::Rewrite), background, "Another child", false),
             (Some(Save::Rewrite), schedule, "Background saving sch", true),
             (
@@ -204,25 +206,35 @@ mod tests {
             ),
             (Some(background), Save::Rewrite, "Background append", true),
             (Some(background), schedule, "Background save already", false),
-            (Some(background), Save::Awaited, "Background save al", false),
-            (Some(background), Save::Behind, "", true),
-            (Some(Save::Awaited), Save::Rewrite, "Background app", true),
+            (
+                Some(background),
+                Save::Foreground,
+                "Background save al",
+                false,
+            ),
+            (Some(background), Save::Queued, "", true),
+            (
+                Some(Save::Foreground),
+                Save::Rewrite,
+                "Background app",
+                true,
+            ),
         ] {
             let saves = Saves::default();
             saves.running.set(running);
-            let begun = saves.begin(asked, running.is_some());
-            let (text, begun) = begun.unwrap_or_else(|why| (Some(why), false));
+            let started = saves.admit(kind, running.is_some());
+            let (text, started) = started.unwrap_or_else(|reason| (Some(reason), false));
             let is_expected = match text {
                 Some(text) => !status.is_empty() && text.starts_with(status),
                 None => status.is_empty(),
             };
-            assert!(is_expected, "{running:?} {asked:?}: {text:?}");
-            assert_eq!(begun, begins, "{running:?} {asked:?}");
+            assert!(is_expected, "{running:?} {kind:?}: {text:?}");
+            assert_eq!(started, starts, "{running:?} {kind:?}");
         }
         // The node's own counts, and one that waits is enough.
         let saves = Saves::default();
-        assert!(saves.begin(background, true).is_err());
-        let again = [(); 2].map(|()| saves.begin(schedule, true).map(|(_, begins)| begins));
+        assert!(saves.admit(background, true).is_err());
+        let again = [(); 2].map(|()| saves.admit(schedule, true).map(|(_, starts)| starts));
         assert_eq!(again, [Ok(true), Ok(false)]);
     }
 }

@@ -7,8 +7,8 @@ use std::cell::Cell;
 
 use crate::catalog::{Catalog, Change, version};
 use crate::limits::{
-    SCRIPT_MEMORY_BESIDE_MAXMEMORY_BYTES, SCRIPT_MEMORY_BYTES_DEFAULT,
-    SCRIPT_MEMORY_FITTED_BYTES_MIN, SCRIPT_SPARE_MEMORY_PARTS,
+    SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN, SCRIPT_MEMORY_FITTED_BYTES_MIN,
+    SCRIPT_SPARE_MEMORY_DIVISOR,
 };
 use crate::lua;
 use crate::rt::memory;
@@ -32,7 +32,7 @@ struct Host {
 impl Host {
     /// Bytes of Lua heap for one script; 0 if the default of `script-max-memory` fits.
     fn script_bytes(self) -> u64 {
-        let parts = SCRIPT_SPARE_MEMORY_PARTS * self.shards;
+        let parts = SCRIPT_SPARE_MEMORY_DIVISOR * self.shards;
         let spare = match (self.memory, self.maxmemory) {
             (0, _) => u64::MAX,
             (memory, 0) => memory / 2,
@@ -40,7 +40,7 @@ impl Host {
         };
         let mut bytes = spare / parts;
         if self.maxmemory > 0 {
-            bytes = bytes.min(self.maxmemory.max(SCRIPT_MEMORY_BESIDE_MAXMEMORY_BYTES));
+            bytes = bytes.min(self.maxmemory.max(SCRIPT_MEMORY_CAP_BYTES_MIN));
         }
         if let Some(free) = self.address_space {
             // It changes with every mapping: a power of two keeps that out of the log.
@@ -83,7 +83,7 @@ impl ScriptMemory {
             self.address_space.set(free.map(|free| free + mapped));
         }
         let host = Host {
-            memory: memory::there_is(),
+            memory: memory::total_bytes(),
             maxmemory,
             address_space: self.address_space.get(),
             shards: self.shards as u64,
@@ -99,14 +99,14 @@ impl Raft {
         if change.version().unwrap_or(catalog.version()) < version::THIRD {
             return;
         }
-        let (own, bytes) = (
+        let (node_id, bytes) = (
             self.group.state().node_id,
-            self.script_memory.bytes(self.memory.own_bytes()),
+            self.script_memory.bytes(self.memory.local_bytes()),
         );
         let mut reported = catalog.script_memory_limits();
-        let reported = reported.find(|(node, _)| *node == own);
+        let reported = reported.find(|(node, _)| *node == node_id);
         if reported.map_or(0, |(_, bytes)| bytes) != bytes {
-            change.limit_script_memory(own, bytes);
+            change.limit_script_memory(node_id, bytes);
         }
     }
 
@@ -114,7 +114,7 @@ impl Raft {
     pub(super) fn has_reported_script_memory(&self, catalog: &Catalog) -> bool {
         let mut change = Change::default();
         self.report_script_memory(catalog, &mut change);
-        change.rows.is_empty() || self.log.lacks_room().is_some()
+        change.rows.is_empty() || self.log.disk_full_reason().is_some()
     }
 }
 

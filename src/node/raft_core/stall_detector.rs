@@ -7,18 +7,18 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use crate::node::cluster::conditions::{Conditions, Transition, again};
-use crate::node::cluster::event_log::{Line, lasted};
+use crate::node::cluster::conditions::{Conditions, Transition, format_repeats};
+use crate::node::cluster::event_log::{Line, format_duration};
 
 /// The calling thread's: ns that it ran, ns that it waited for a CPU, and how often it ran.
-const SCHEDULE: &str = "/proc/thread-self/schedstat";
+const SCHEDSTAT_PATH: &str = "/proc/thread-self/schedstat";
 
 /// A node that did nothing for so long though it had to look around ten times a second was halted.
 const HALTED_MS_MIN: u64 = 1000;
 
 /// What a thread had done by a moment, in ms.
 #[derive(Debug, Clone, Copy, Default)]
-struct Beat {
+struct SchedSample {
     at_ms: u64,
     ran_ms: u64,
     waited_ms: u64,
@@ -33,10 +33,10 @@ enum Stall {
 /// Lives on the Raft core.
 pub struct StallDetector {
     /// `None` where the kernel does not say.
-    schedule: Option<File>,
+    schedstat: Option<File>,
     election_ms: u64,
-    last: Option<Beat>,
-    troubles: Conditions<Stall>,
+    last: Option<SchedSample>,
+    conditions: Conditions<Stall>,
 }
 
 impl StallDetector {
@@ -44,49 +44,54 @@ impl StallDetector {
     pub fn new(election: Duration) -> StallDetector {
         StallDetector {
             // Threads are not simulated.
-            schedule: File::open(SCHEDULE).ok().filter(|_| !cfg!(feature = "sim")),
+            schedstat: File::open(SCHEDSTAT_PATH)
+                .ok()
+                .filter(|_| !cfg!(feature = "sim")),
             election_ms: election.as_millis() as u64,
             last: None,
-            troubles: Conditions::default(),
+            conditions: Conditions::default(),
         }
     }
 
     /// What there is to tell. To be called about ten times a second, on the thread that made it.
-    pub fn look(&mut self, now_ms: u64) -> Vec<Line> {
-        let beat = self.schedule.as_ref().and_then(|file| read(file, now_ms));
-        beat.map_or(Vec::new(), |beat| self.follow(beat))
+    pub fn poll(&mut self, now_ms: u64) -> Vec<Line> {
+        let sample = self.schedstat.as_ref().and_then(|file| read(file, now_ms));
+        sample.map_or(Vec::new(), |sample| self.update(sample))
     }
 
-    fn follow(&mut self, now: Beat) -> Vec<Line> {
+    fn update(&mut self, now: SchedSample) -> Vec<Line> {
         let Some(last) = self.last.replace(now) else {
             return Vec::new();
         };
-        let passed_ms = now.at_ms.saturating_sub(last.at_ms);
+        let elapsed_ms = now.at_ms.saturating_sub(last.at_ms);
         let waited_ms = now.waited_ms.saturating_sub(last.waited_ms);
         let ran_ms = now.ran_ms.saturating_sub(last.ran_ms);
         let election_ms = self.election_ms;
         let is_starved = waited_ms >= election_ms / 2;
-        let is_halted = passed_ms >= HALTED_MS_MIN && ran_ms + waited_ms < passed_ms / 2;
-        let starved = match self.troubles.follow(Stall::Starved, is_starved, now.at_ms) {
-            Some(Transition::Begins { .. }) => Some(format!(
+        let is_halted = elapsed_ms >= HALTED_MS_MIN && ran_ms + waited_ms < elapsed_ms / 2;
+        let starved = match self
+            .conditions
+            .update(Stall::Starved, is_starved, now.at_ms)
+        {
+            Some(Transition::Started { .. }) => Some(format!(
                 "CPU starvation: this node waited {waited_ms} ms to be scheduled. Followers start an election \
                  after {election_ms} ms without a heartbeat: give the node more CPU, or raise \
                  cluster-election-ms on every node"
             )),
             Some(Transition::Repeated { times }) => Some(format!(
                 "CPU starvation: this node waited to be scheduled {} within a minute",
-                again(times)
+                format_repeats(times)
             )),
             _ => None,
         };
-        let halted = match self.troubles.follow(Stall::Halted, is_halted, now.at_ms) {
-            Some(Transition::Begins { .. }) => Some(format!(
+        let halted = match self.conditions.update(Stall::Halted, is_halted, now.at_ms) {
+            Some(Transition::Started { .. }) => Some(format!(
                 "this node stalled for {}: its process or machine was paused, or a disk did not respond",
-                lasted(passed_ms)
+                format_duration(elapsed_ms)
             )),
             Some(Transition::Repeated { times }) => Some(format!(
                 "this node stalled {} within a minute",
-                again(times)
+                format_repeats(times)
             )),
             _ => None,
         };
@@ -96,14 +101,14 @@ impl StallDetector {
     }
 }
 
-fn read(file: &File, at_ms: u64) -> Option<Beat> {
+fn read(file: &File, at_ms: u64) -> Option<SchedSample> {
     let mut bytes = [0; 96];
     let count = file.read_at(&mut bytes, 0).ok()?;
     let mut numbers = std::str::from_utf8(&bytes[..count])
         .ok()?
         .split_whitespace();
     let mut next_ms = || Some(numbers.next()?.parse::<u64>().ok()? / 1_000_000);
-    Some(Beat {
+    Some(SchedSample {
         at_ms,
         ran_ms: next_ms()?,
         waited_ms: next_ms()?,
@@ -115,14 +120,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_starved_node_says_so_and_a_busy_one_does_not() {
+    fn cpu_starvation_is_logged_but_a_busy_thread_is_not() {
         let mut stall_detector = StallDetector::new(Duration::from_millis(300));
-        let mut now = Beat::default();
-        let mut after = |passed_ms, ran_ms, waited_ms| {
-            now.at_ms += passed_ms;
+        let mut now = SchedSample::default();
+        let mut after = |elapsed_ms, ran_ms, waited_ms| {
+            now.at_ms += elapsed_ms;
             now.ran_ms += ran_ms;
             now.waited_ms += waited_ms;
-            let lines = stall_detector.follow(now).into_iter().map(|line| line.text);
+            let lines = stall_detector.update(now).into_iter().map(|line| line.text);
             lines.collect::<Vec<_>>().join("\n")
         };
         assert_eq!(after(100, 1, 0), "");
@@ -144,15 +149,15 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_tells_how_long_a_thread_ran() {
-        let file = File::open(SCHEDULE).unwrap();
+    fn schedstat_reports_thread_run_time() {
+        let file = File::open(SCHEDSTAT_PATH).unwrap();
         let before = read(&file, 0).unwrap();
-        let begun = std::time::Instant::now();
-        while begun.elapsed() < Duration::from_millis(50) {
+        let started = std::time::Instant::now();
+        while started.elapsed() < Duration::from_millis(50) {
             std::hint::spin_loop();
         }
         let after = read(&file, 0).unwrap();
-        let used = |beat: Beat| beat.ran_ms + beat.waited_ms;
+        let used = |sample: SchedSample| sample.ran_ms + sample.waited_ms;
         assert!(used(after) >= used(before) + 30, "{before:?} {after:?}");
     }
 }

@@ -13,21 +13,21 @@ use futures::future::{Either, LocalBoxFuture, select};
 use crate::address::NodeAddress;
 use crate::checkpoint::Store;
 use crate::config::{Config, LogBackend};
-use crate::discovery::Finder;
+use crate::discovery::PeerDiscovery;
 use crate::error::Fatal;
 use crate::eventual::Exchange;
 use crate::layout::Layout;
 use crate::limits::WITNESS_SEGMENT_BYTES;
 use crate::log::meta::Meta;
 use crate::log::{self, Log};
+use crate::node::cluster::access_reports::AccessReports;
 use crate::node::cluster::acks::Acks;
 use crate::node::cluster::bootstrap::Promise;
+use crate::node::cluster::bootstrap_guard::BootstrapGuard;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
-use crate::node::cluster::founding::Founding;
-use crate::node::cluster::membership::{self, Beginning, Cluster, Preference};
+use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
 use crate::node::cluster::rpc::Rpc;
-use crate::node::cluster::touches::Touches;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::{Groups, fence};
 use crate::node::order::sequencer::Sequencer;
@@ -38,16 +38,16 @@ use crate::raft::{
 };
 use crate::rt::{self, Parker};
 
-use super::catalog::CatalogKeeper;
-use super::degraded::Condition;
+use super::catalog::CatalogProposer;
+use super::degraded::NodeHealth;
 use super::disk_space::DiskSpace;
-use super::leaving::Leaving;
-use super::memory::MemoryKeeper;
+use super::memory::MemoryLimits;
 use super::migration::migrate;
 use super::reports::Reports;
 use super::script_memory::ScriptMemory;
 use super::state_machine::StateMachine;
-use super::timed_log::{Clockwork, TimedLog};
+use super::step_down::StepDown;
+use super::timed_log::{StageTimers, TimedLog};
 use super::{Raft, degraded};
 
 /// Seed of the tables' order. One for all nodes, so that a cursor of SCAN, and a slice whose digest
@@ -57,7 +57,7 @@ pub const SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
 /// Whether log and checkpoint make one history: what a checkpoint holds was in the log before, and
 /// goes from the log only then. One that another node sent was not: until the log behind it is
 /// forgotten, the log ends anywhere before it.
-fn check_joined(
+fn check_contiguous(
     log: &dyn Log,
     checkpoint_index: u64,
     may_be_shorter: bool,
@@ -97,12 +97,12 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
         segment_bytes,
         ..log::Options::default()
     };
-    let mut shown = 0;
+    let mut logged_tenth = 0;
     let mut progress = |progress: log::Progress| {
         // A line for every tenth.
         let tenth = progress.bytes_done * 10 / progress.bytes_total.max(1);
-        if tenth > shown {
-            shown = tenth;
+        if tenth > logged_tenth {
+            logged_tenth = tenth;
             tracing::info!(
                 "log: {} of {} bytes read",
                 progress.bytes_done,
@@ -120,21 +120,21 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     // What a witness takes over of another node's is a place, which counts as its own.
     let is_ahead = received || config.is_witness();
     let may_be_shorter = (recovery.boot_changed || is_ahead) && !log_is_new;
-    check_joined(&*log, checkpoint_index, may_be_shorter, config.dir())?;
+    check_contiguous(&*log, checkpoint_index, may_be_shorter, config.dir())?;
     Ok((log, recovery.acknowledged_may_be_lost))
 }
 
 /// Refuses a node that has a past and does not know who it was, or whom it voted for: fjall takes a
 /// damaged row of its journal for the torn end of it, and drops all from there on.
-pub(super) fn check_remembered(
+pub(super) fn check_meta_complete(
     meta: &Meta,
     log: &dyn Log,
     store: &Store,
     directory: &Path,
 ) -> Result<(), Fatal> {
-    let past = log.last().or(log.purged()).map(|last| last.term);
-    let past = past.max(store.newest().map(|meta| meta.origin.term));
-    let missing = match past {
+    let last_term = log.last().or(log.purged()).map(|last| last.term);
+    let last_term = last_term.max(store.newest().map(|meta| meta.origin.term));
+    let missing = match last_term {
         Some(_) if meta.get(membership::NODE_ID).is_none() => "this node's id",
         // What a group begins with is logged in term 0, before the first vote.
         Some(1..) if meta.get(VOTE).is_none() => "the vote",
@@ -145,7 +145,7 @@ pub(super) fn check_remembered(
 }
 
 /// What a node's disk keeps between its starts.
-pub struct Kept {
+pub struct PersistentState {
     pub log: Rc<dyn Log>,
     /// Acknowledged entries may be missing from the log, by a crash before this start.
     pub may_have_lost: bool,
@@ -161,10 +161,10 @@ pub async fn start_raft(
     parker: Parker,
 ) -> Result<Raft, Fatal> {
     // Said before anything is opened.
-    membership::own_address(config)?;
+    membership::advertised_address(config)?;
     let (log, may_have_lost) = open_log(config, &store)?;
     let meta = Rc::new(Meta::open(&config.dir().join("meta"))?);
-    let kept = Kept {
+    let storage = PersistentState {
         log: migrate(log, &meta, config.dir()).await?,
         may_have_lost,
         meta,
@@ -174,14 +174,14 @@ pub async fn start_raft(
             LogBackend::Fjall => "fjall",
         },
     };
-    start_raft_on(config, layout, kept, parker).await
+    start_raft_on(config, layout, storage, parker).await
 }
 
-impl Kept {
+impl PersistentState {
     /// Checks that a node may start on this. Returns whether it is empty.
     fn check_startable(&self, config: &Config) -> Result<bool, Fatal> {
         let (log, store) = (&*self.log, &self.store);
-        check_remembered(&self.meta, log, store, config.dir())?;
+        check_meta_complete(&self.meta, log, store, config.dir())?;
         fence::check(&self.meta)?;
         Ok(log.last().is_none() && log.purged().is_none() && store.newest().is_none())
     }
@@ -191,70 +191,74 @@ impl Kept {
 pub async fn start_raft_on(
     config: &Config,
     layout: Layout,
-    kept: Kept,
+    storage: PersistentState,
     parker: Parker,
 ) -> Result<Raft, Fatal> {
-    let is_new = kept.check_startable(config)?;
-    let (log, meta, store) = (kept.log, kept.meta, kept.store);
-    let catalog = CatalogKeeper::new(config)?;
-    let address = membership::own_address(config)?;
-    let beginning = Beginning::of(config);
-    membership::check_kind(&meta, config, is_new.then_some(&beginning)).await?;
-    let is_behind = withheld_vote::at_start(&meta, kept.may_have_lost, config).await?;
-    keep_no_longer(&*log)?;
-    let own = membership::own_member(&meta, config, address.as_ref()).await?;
-    let sequencer = Rc::new(Sequencer::new(own.id, parker.clone()));
-    let clockwork = Rc::new(Clockwork::default());
-    let (log, clocks) = (timed(log, clockwork.clone()), clockwork.clone());
-    let state_machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, clocks);
-    let state_machine = Rc::new(state_machine.for_member(&log, own.is_witness));
+    let is_new = storage.check_startable(config)?;
+    let (log, meta, store) = (storage.log, storage.meta, storage.store);
+    let catalog = CatalogProposer::new(config)?;
+    let address = membership::advertised_address(config)?;
+    let mode = BootstrapMode::from_config(config);
+    membership::check_witness_flag(&meta, config, is_new.then_some(&mode)).await?;
+    let withholds_vote = withheld_vote::at_start(&meta, storage.may_have_lost, config).await?;
+    clear_loss_marker(&*log)?;
+    let local = membership::local_member(&meta, config, address.as_ref()).await?;
+    let sequencer = Rc::new(Sequencer::new(local.id, parker.clone()));
+    let timers = Rc::new(StageTimers::default());
+    let (log, shared_timers) = (timed(log, timers.clone()), timers.clone());
+    let state_machine =
+        StateMachine::new(sequencer.clone(), store, layout.shards, SEED, shared_timers);
+    let state_machine = Rc::new(state_machine.for_member(&log, local.is_witness));
     state_machine.keep_map_in(&meta);
-    let options = group_options(config, &own, is_new.then_some(&beginning), is_behind);
-    let transport = listen(config, own.id, address.is_some(), is_shared(layout)).await?;
-    let (entries, way, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
-    let group = Group::start(options, entries, votes, state_machine.clone(), way).await?;
-    let cluster_id = Rc::new(ClusterId::of(meta.clone(), &group).await?);
-    let copies = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
-    let (finder, promise) = (finder(config, &address)?, Promise::of(meta.clone())?);
+    let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
+    let transport = listen(config, local.id, address.is_some(), is_core_shared(layout)).await?;
+    let (entries, network, votes) = (log.clone(), transport.clone(), Rc::new(Votes(meta.clone())));
+    let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
+    let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
+    let acks = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
+    let (finder, promise) = (
+        start_discovery(config, &address)?,
+        Promise::load(meta.clone())?,
+    );
     let digests = Rc::new(Digests::new(layout.shards));
     let cluster = transport.zip(address).map(|(transport, address)| {
-        let (relay, eventual) = between_nodes(&group, &transport, &address, &parker);
+        let (relay, eventual) = peer_services(&group, &transport, &address, &parker);
         let rpc = Rc::new(Rpc {
             sequencer: sequencer.clone(),
             group: group.clone(),
             transport,
             relay,
             eventual,
-            touches: Touches::default(),
+            access_reports: AccessReports::default(),
             digests: digests.clone(),
-            copies: copies.clone(),
+            acks: acks.clone(),
             reads_by_lease: Cell::new(false),
             leaving: RefCell::default(),
         });
         let cluster = Rc::new(Cluster {
             rpc,
-            own,
+            local,
             address,
             is_new,
-            preference: Preference::of(config, &meta, is_new),
+            join_options: JoinOptions::new(config, &meta, is_new),
             meta,
             cluster_id: cluster_id.clone(),
             finder,
             promise,
-            unheard: RefCell::default(),
+            last_join_error: RefCell::default(),
             map: state_machine.map.clone(),
             partitioner: OnceCell::new(),
             peer_withholds_until_ms: Cell::new(0),
             first_group_version: Cell::new(0),
-            founding: Founding::default(),
+            bootstrap_guard: BootstrapGuard::default(),
         });
-        cluster.clone().enter(beginning, is_behind);
+        cluster.clone().start(mode, withholds_vote);
         cluster
     });
     let raft = Raft {
-        condition: Condition::of_start(cluster.as_ref().filter(|_| !is_only(&group))),
+        health: NodeHealth::start(cluster.as_ref().filter(|_| !is_sole_member(&group))),
         sequencer,
-        recovered: recovery(&group, &parker),
+        recovered: recovered_flag(&group, &parker),
         group,
         log,
         state_machine,
@@ -263,16 +267,16 @@ pub async fn start_raft_on(
         cluster_id,
         digests,
         catalog,
-        memory: MemoryKeeper::default(),
+        memory: MemoryLimits::default(),
         script_memory: ScriptMemory::new(layout.shards),
         reports: Reports::new(config),
-        copies,
-        backend: kept.backend,
-        clockwork,
+        acks,
+        backend: storage.backend,
+        timers,
         shards_recovering: Cell::new(layout.shards),
-        fresh_told_ms: Cell::new(0),
+        fresh_broadcast_ms: Cell::new(0),
         disk_space: DiskSpace::default(),
-        leaving: Leaving::default(),
+        step_down: StepDown::default(),
         last_leader: RefCell::new(None),
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
@@ -290,58 +294,61 @@ impl Raft {
 }
 
 /// Whether another thread speaks for a busy core. In a simulation there is none that could.
-fn is_shared(layout: Layout) -> bool {
+fn is_core_shared(layout: Layout) -> bool {
     !layout.dedicated && !cfg!(feature = "sim")
 }
 
 /// What nodes tell each other beside the log: messages, and changes of eventual databases.
-fn between_nodes(
+fn peer_services(
     group: &Group,
     transport: &Transport,
     address: &NodeAddress,
     parker: &Parker,
 ) -> (Rc<Relay>, Rc<Exchange>) {
     let parts = || (group.clone(), transport.clone(), parker.clone());
-    let ((group, way, waker), others) = (parts(), parts());
+    let ((group, network, waker), others) = (parts(), parts());
     let exchange = Exchange::new(others.0, others.1, others.2);
     (
-        Rc::new(Relay::new(group, way, address.clone(), waker)),
+        Rc::new(Relay::new(group, network, address.clone(), waker)),
         Rc::new(exchange),
     )
 }
 
 /// What looks for other nodes, where the settings say how.
-fn finder(config: &Config, own: &Option<NodeAddress>) -> Result<Option<Finder>, Fatal> {
-    let own = own.as_ref().filter(|_| !config.discover().is_empty());
-    let finder = own.map(|own| Finder::start(config.discover(), own));
+fn start_discovery(
+    config: &Config,
+    local: &Option<NodeAddress>,
+) -> Result<Option<PeerDiscovery>, Fatal> {
+    let local = local.as_ref().filter(|_| !config.discover().is_empty());
+    let finder = local.map(|local| PeerDiscovery::start(config.discover(), local));
     finder.transpose().map_err(Fatal::Setup)
 }
 
-fn timed(log: Rc<dyn Log>, clockwork: Rc<Clockwork>) -> Rc<dyn Log> {
-    Rc::new(TimedLog { log, clockwork })
+fn timed(log: Rc<dyn Log>, timers: Rc<StageTimers>) -> Rc<dyn Log> {
+    Rc::new(TimedLog { log, timers })
 }
 
 /// The loss that the log told of is kept elsewhere by now.
-pub(super) fn keep_no_longer(log: &dyn Log) -> Result<(), Fatal> {
-    let marked = log.loss_kept();
+pub(super) fn clear_loss_marker(log: &dyn Log) -> Result<(), Fatal> {
+    let marked = log.acknowledge_loss();
     marked.map_err(|error| Fatal::Setup(format!("cannot write the shutdown marker: {error}")))
 }
 
 fn group_options(
     config: &Config,
-    own: &Member,
-    beginning: Option<&Beginning>,
-    is_behind: bool,
+    local: &Member,
+    mode: Option<&BootstrapMode>,
+    withholds_vote: bool,
 ) -> GroupOptions {
-    let begins_alone = beginning == Some(&Beginning::Alone);
-    let first_voters = begins_alone.then(|| own.clone()).into_iter().collect();
+    let is_standalone = mode == Some(&BootstrapMode::Standalone);
+    let first_voters = is_standalone.then(|| local.clone()).into_iter().collect();
     GroupOptions {
         heartbeat_ms: config.cluster_heartbeat().as_millis() as u64,
         election_ms_min: config.cluster_election().as_millis() as u64,
         election_ms_max: config.cluster_election_max().as_millis() as u64,
         is_witness: config.is_witness(),
-        may_vote: !is_behind,
-        ..GroupOptions::member(own.id, first_voters)
+        may_vote: !withholds_vote,
+        ..GroupOptions::member(local.id, first_voters)
     }
 }
 
@@ -349,10 +356,10 @@ fn group_options(
 pub(super) async fn listen(
     config: &Config,
     node_id: u64,
-    is_reached: bool,
+    has_address: bool,
     core_is_shared: bool,
 ) -> Result<Option<Transport>, Fatal> {
-    if !is_reached {
+    if !has_address {
         return Ok(None);
     }
     let bind = config.bind();
@@ -369,11 +376,11 @@ pub(super) async fn listen(
         bind: bind.to_string(),
         is_dual_stack: config.binds_both_wildcards(),
         peer_port: config.peer_port().unwrap_or_default(),
-        is_alone: Beginning::of(config) == Beginning::Alone,
+        is_standalone: BootstrapMode::from_config(config) == BootstrapMode::Standalone,
         admission: admission(config),
         architecture: match config.is_witness() {
             true => Architecture::ANY,
-            false => Architecture::own(),
+            false => Architecture::local(),
         },
         certificates: config
             .cluster_certificates()
@@ -400,25 +407,27 @@ pub fn admission(config: &Config) -> Admission {
 }
 
 /// Whether this node is the only member of its group.
-fn is_only(group: &Group) -> bool {
+fn is_sole_member(group: &Group) -> bool {
     let state = group.state();
     matches!(&state.members[..], [only] if only.member.id == state.node_id)
 }
 
 /// Set once the node may serve. One that is alone has to have applied all that its log holds; a
 /// member of a cluster asks the leader before each read that must be new.
-fn recovery(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
+fn recovered_flag(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
     let recovered = Rc::new(Cell::new(false));
-    if !is_only(group) {
+    if !is_sole_member(group) {
         recovered.set(true);
         return recovered;
     }
     let (waiting, flag, waker) = (group.clone(), recovered.clone(), parker.clone());
     rt::spawn(async move {
         let replayed = pin!(waiting.wait_leader_and_recovered());
-        match select(replayed, pin!(degraded::tell_replay(&waiting))).await {
+        match select(replayed, pin!(degraded::log_replay_progress(&waiting))).await {
             Either::Left((Ok(()), _)) => flag.set(true),
-            Either::Left((Err(why), _)) => tracing::error!("the Raft group failed to start: {why}"),
+            Either::Left((Err(reason), _)) => {
+                tracing::error!("the Raft group failed to start: {reason}")
+            }
             Either::Right(((), _)) => {}
         }
         waker.notify();
@@ -441,15 +450,15 @@ pub async fn stop_raft(
 }
 
 /// How long tasks that hold the store of checkpoints may take to end once the group has stopped.
-const LET_GO_WITHIN: Duration = Duration::from_secs(2);
+const STORE_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Cancels the node's tasks, and waits until openraft's no longer hold the store of checkpoints. The directory is
 /// then free for the next node of this process.
-pub async fn let_go(state_machine: Weak<StateMachine>) {
-    let begun = Instant::now();
+pub async fn release_store(state_machine: Weak<StateMachine>) {
+    let started = Instant::now();
     rt::cancel_spawned();
     while state_machine.strong_count() > 0 {
-        if begun.elapsed() > LET_GO_WITHIN {
+        if started.elapsed() > STORE_RELEASE_TIMEOUT {
             tracing::warn!("the checkpoint store is still in use after shutdown");
             return;
         }

@@ -15,7 +15,7 @@ use futures::stream::StreamExt;
 use crate::checkpoint::{Origin, Store, Writer};
 use crate::clock;
 use crate::error::Unavailable;
-use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_ROOM_AGAIN_MS, SPLIT_WAIT_MS};
+use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS};
 use crate::log::meta::Meta;
 use crate::log::{Log, Position};
 use crate::node::cluster::group_map::GroupMap;
@@ -23,13 +23,13 @@ use crate::node::groups::{STORED_MAP, stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
-use crate::rt::{Moment, net};
+use crate::rt::{CoreInstant, net};
 
 use super::backlog::Backlog;
 use super::growth::Growth;
 use super::install::Incoming;
 use super::saves::Saves;
-use super::timed_log::Clockwork;
+use super::timed_log::StageTimers;
 
 /// Connects the group to the sequencer, and checkpoints to both.
 pub struct StateMachine {
@@ -55,8 +55,8 @@ pub struct StateMachine {
     writing: Cell<bool>,
     pub shards: usize,
     pub seed: u64,
-    pub status: RefCell<Status>,
-    clockwork: Rc<Clockwork>,
+    pub status: RefCell<CheckpointStatus>,
+    timers: Rc<StageTimers>,
     /// There is no state: of a checkpoint only the place counts.
     pub is_witness: Cell<bool>,
     /// The log that a checkpoint must not get ahead of. Unset on a witness, whose checkpoints may.
@@ -64,7 +64,7 @@ pub struct StateMachine {
 }
 
 struct Capturing {
-    missing: usize,
+    pending_shards: usize,
     failed: Option<String>,
     /// Gone when the checkpoint was given up: the shards find that out.
     writer: Option<Writer>,
@@ -72,8 +72,8 @@ struct Capturing {
 }
 
 #[derive(Clone, Default)]
-pub struct Status {
-    pub began_ms: Option<u64>,
+pub struct CheckpointStatus {
+    pub started_ms: Option<u64>,
     pub last_ms: u64,
     pub last_took_ms: Option<u64>,
     pub last_failed: bool,
@@ -91,16 +91,16 @@ impl StateMachine {
         store: Arc<Store>,
         shards: usize,
         seed: u64,
-        clockwork: Rc<Clockwork>,
+        timers: Rc<StageTimers>,
     ) -> StateMachine {
         let newest = store.newest();
         let membership = newest.as_ref().map(|meta| meta.origin.membership.clone());
-        let status = Status {
+        let status = CheckpointStatus {
             last_index: newest.as_ref().map_or(0, |meta| meta.origin.index),
-            ..Status::default()
+            ..CheckpointStatus::default()
         };
         if let Some(meta) = &newest {
-            sequencer.begin_at(position_of(&meta.origin));
+            sequencer.start_at(position_of(&meta.origin));
         }
         StateMachine {
             sequencer,
@@ -118,7 +118,7 @@ impl StateMachine {
             shards,
             seed,
             status: RefCell::new(status),
-            clockwork,
+            timers,
             is_witness: Cell::new(false),
             log: None,
         }
@@ -141,17 +141,17 @@ impl StateMachine {
     /// A shard has captured its part, or could not.
     pub fn captured(&self, result: Result<(), String>) {
         let mut capturing = self.capturing.borrow_mut();
-        let Some(under_way) = capturing.as_mut() else {
+        let Some(capture) = capturing.as_mut() else {
             return;
         };
-        under_way.missing -= 1;
-        under_way.failed = under_way.failed.take().or(result.err());
-        if under_way.missing == 0
+        capture.pending_shards -= 1;
+        capture.failed = capture.failed.take().or(result.err());
+        if capture.pending_shards == 0
             && let Some(ended) = capturing.take()
         {
             let result = match (ended.writer, ended.failed) {
                 (None, _) => Err("aborted to install a checkpoint from another node".to_string()),
-                (Some(_), Some(why)) => Err(why),
+                (Some(_), Some(reason)) => Err(reason),
                 (Some(writer), None) => Ok(writer),
             };
             // Nobody waits any more when the group was stopped.
@@ -165,18 +165,18 @@ impl StateMachine {
     }
 
     /// Ends the shards' part of a checkpoint early. What is only being written goes on to its end.
-    pub fn give_up_capture(&self) {
-        if let Some(under_way) = &mut *self.capturing.borrow_mut() {
-            under_way.writer = None;
+    pub fn abort_capture(&self) {
+        if let Some(capture) = &mut *self.capturing.borrow_mut() {
+            capture.writer = None;
         }
     }
 
     /// The state is that of another node's checkpoint.
-    pub fn note_installed(&self, index: u64) {
+    pub fn record_install(&self, index: u64) {
         let mut status = self.status.borrow_mut();
         status.last_index = index;
         status.installed += 1;
-        status.growth.forget();
+        status.growth.reset();
         // One that gave way has not failed.
         status.last_failed = false;
     }
@@ -193,23 +193,23 @@ impl StateMachine {
     }
 
     /// Waits until a checkpoint may begin.
-    async fn await_turn(&self) -> io::Result<()> {
-        let begun = Moment::now();
-        self.clear_the_way().await?;
+    async fn wait_until_allowed(&self) -> io::Result<()> {
+        let started = CoreInstant::now();
+        self.wait_for_store().await?;
         while self.is_splitting() {
-            if begun.elapsed() > Duration::from_millis(SPLIT_WAIT_MS) {
+            if started.elapsed() > Duration::from_millis(SPLIT_WAIT_MS) {
                 return Err(io::Error::other(
                     "a split is in progress, and the new group has no leader yet",
                 ));
             }
-            crate::rt::sleep(Duration::from_millis(LOG_ROOM_AGAIN_MS)).await;
-            self.clear_the_way().await?;
+            crate::rt::sleep(Duration::from_millis(LOG_FREE_SPACE_POLL_MS)).await;
+            self.wait_for_store().await?;
         }
         Ok(())
     }
 
     async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
-        self.await_turn().await?;
+        self.wait_until_allowed().await?;
         let position = self.sequencer.position();
         let origin = Origin {
             term: position.term,
@@ -218,12 +218,12 @@ impl StateMachine {
             membership: self.membership.borrow().to_vec(),
             seed: self.seed,
         };
-        let writer = self.store.begin(origin)?;
+        let writer = self.store.start(origin)?;
         let (done, all_captured) = oneshot::channel();
         self.replicas.mark(position.index);
-        self.sequencer.capture(writer.feeder());
+        self.sequencer.capture(writer.sink());
         *self.capturing.borrow_mut() = Some(Capturing {
-            missing: self.shards,
+            pending_shards: self.shards,
             failed: None,
             writer: Some(writer),
             done,
@@ -261,47 +261,47 @@ impl StateMachine {
     /// one that lost files. Returns `false` if the log is waiting for the space that this checkpoint will free.
     async fn sync_log(&self, index: u64) -> io::Result<bool> {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::CheckpointAheadOfLog) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::CheckpointAheadOfLog) {
             return Ok(true);
         }
         let Some(log) = &self.log else {
             return Ok(true);
         };
         let stopping = || io::Error::other("the node is stopping");
-        let (log, begun) = (log.upgrade().ok_or_else(stopping)?, Moment::now());
+        let (log, started) = (log.upgrade().ok_or_else(stopping)?, CoreInstant::now());
         let timeout = Duration::from_millis(CHECKPOINT_LOG_SYNC_MS_MAX);
         while log.synced() < index {
             let is_logged = log.last().is_some_and(|last| last.index >= index);
             if is_logged && log.space().is_some_and(|space| space.is_waiting) {
                 return Ok(false);
             }
-            if !is_logged || log.lacks_room().is_some() || begun.elapsed() > timeout {
-                let why = format!("the log is not durable up to index {index}");
-                return Err(io::Error::other(why));
+            if !is_logged || log.disk_full_reason().is_some() || started.elapsed() > timeout {
+                let reason = format!("the log is not durable up to index {index}");
+                return Err(io::Error::other(reason));
             }
-            let recheck = Duration::from_millis(LOG_ROOM_AGAIN_MS);
-            net::within(recheck, log.sync()).await.transpose()?;
+            let recheck = Duration::from_millis(LOG_FREE_SPACE_POLL_MS);
+            net::with_timeout(recheck, log.sync()).await.transpose()?;
         }
         Ok(true)
     }
 }
 
 /// A checkpoint of the node's own is under way, until this is dropped.
-struct Writing<'j> {
+struct CheckpointGuard<'j> {
     state_machine: &'j StateMachine,
     /// What the log had grown by: it counts again where the checkpoint comes to nothing.
     covered_bytes: u64,
     is_complete: bool,
 }
 
-impl<'j> Writing<'j> {
+impl<'j> CheckpointGuard<'j> {
     /// `None` where one is under way already.
-    fn begin(state_machine: &'j StateMachine) -> Option<Writing<'j>> {
+    fn acquire(state_machine: &'j StateMachine) -> Option<CheckpointGuard<'j>> {
         if state_machine.writing.replace(true) {
             return None;
         }
-        let covered_bytes = state_machine.status.borrow_mut().growth.begin();
-        Some(Writing {
+        let covered_bytes = state_machine.status.borrow_mut().growth.take();
+        Some(CheckpointGuard {
             state_machine,
             covered_bytes,
             is_complete: false,
@@ -309,15 +309,15 @@ impl<'j> Writing<'j> {
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for CheckpointGuard<'_> {
     fn drop(&mut self) {
         if !self.is_complete {
             let growth = &mut self.state_machine.status.borrow_mut().growth;
-            growth.count_again(self.covered_bytes, clock::steady_ms());
+            growth.restore(self.covered_bytes, clock::monotonic_ms());
         }
         self.state_machine.writing.set(false);
-        self.state_machine.saves.ended();
-        self.state_machine.incoming.own_ended();
+        self.state_machine.saves.on_checkpoint_done();
+        self.state_machine.incoming.on_local_checkpoint_done();
     }
 }
 
@@ -339,14 +339,14 @@ fn meta_of(origin: &Origin) -> CheckpointMeta {
 impl Applier for StateMachine {
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes) {
         self.advance_applied(position.index);
-        self.clockwork.committed();
+        self.timers.committed();
         let payload = self.backlog.admit(payload);
         self.sequencer.committed(position, tag, payload);
     }
 
     fn part(&self, position: Position) {
         self.advance_applied(position.index);
-        self.sequencer.reached(position);
+        self.sequencer.on_fragment(position);
     }
 
     fn skip(&self, position: Position, membership: Option<Bytes>) {
@@ -358,7 +358,7 @@ impl Applier for StateMachine {
     }
 
     fn split(&self, position: Position, membership: Bytes, split: Split) {
-        self.map.borrow_mut().note_split(&split);
+        self.map.borrow_mut().record_split(&split);
         if self.is_witness.get() {
             return self.skip(position, Some(membership));
         }
@@ -367,8 +367,8 @@ impl Applier for StateMachine {
         self.sequencer.split(position, &split);
     }
 
-    fn has_room(&self) -> bool {
-        self.backlog.has_capacity() && self.sequencer.has_room()
+    fn has_capacity(&self) -> bool {
+        self.backlog.has_capacity() && self.sequencer.has_capacity()
     }
 
     fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
@@ -388,23 +388,23 @@ impl Applier for StateMachine {
         _position: Position,
     ) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
         Box::pin(async move {
-            let Some(mut writing) = Writing::begin(self) else {
-                let why = "a checkpoint is already in progress";
-                return Err(io::Error::new(io::ErrorKind::WouldBlock, why));
+            let Some(mut guard) = CheckpointGuard::acquire(self) else {
+                let reason = "a checkpoint is already in progress";
+                return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
             };
-            let began_ms = clock::now_ms();
-            self.status.borrow_mut().began_ms = Some(began_ms);
+            let started_ms = clock::now_ms();
+            self.status.borrow_mut().started_ms = Some(started_ms);
             let was_full = self.status.borrow().last_failed && self.store.ran_out_of_space();
             let result = self.write_checkpoint().await;
-            writing.is_complete = result.is_ok();
-            drop(writing);
+            guard.is_complete = result.is_ok();
+            drop(guard);
             let mut status = self.status.borrow_mut();
-            status.began_ms = None;
+            status.started_ms = None;
             status.last_failed = result.is_err();
             match &result {
                 Ok(meta) => {
                     status.last_ms = clock::now_ms();
-                    let took_ms = status.last_ms.saturating_sub(began_ms);
+                    let took_ms = status.last_ms.saturating_sub(started_ms);
                     status.last_took_ms = Some(took_ms);
                     status.complete += 1;
                     let index = meta.position.index;
@@ -445,7 +445,7 @@ impl Applier for StateMachine {
     ) -> LocalBoxFuture<'_, io::Result<Chunks>> {
         match self.is_witness.get() {
             true => Box::pin(std::future::ready(Ok(chunks))),
-            false => Box::pin(self.receive_pieces(meta, chunks)),
+            false => Box::pin(self.receive_chunks(meta, chunks)),
         }
     }
 
@@ -458,12 +458,12 @@ impl Applier for StateMachine {
             );
         }
         match self.is_witness.get() {
-            true => Box::pin(self.install_place(meta)),
+            true => Box::pin(self.install_position(meta)),
             false => Box::pin(self.install_received(meta, chunks)),
         }
     }
 
-    fn failed(&self, tag: u64, why: Unavailable) {
-        self.sequencer.failed(tag, &why);
+    fn failed(&self, tag: u64, reason: Unavailable) {
+        self.sequencer.failed(tag, &reason);
     }
 }

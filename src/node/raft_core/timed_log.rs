@@ -15,7 +15,7 @@ use crate::metrics::{LOG_WRITE, LatencyEvents, Stage, Stages};
 
 /// Stages of entries, measured on the Raft core.
 #[derive(Default)]
-pub struct Clockwork {
+pub struct StageTimers {
     pub stages: RefCell<Stages>,
     /// Writes of the log that took at least `slow_ms_min`; 0: none is kept.
     pub events: RefCell<LatencyEvents>,
@@ -24,7 +24,7 @@ pub struct Clockwork {
     done: Cell<Option<Instant>>,
 }
 
-impl Clockwork {
+impl StageTimers {
     /// Notes how long a stage took.
     pub fn record(&self, stage: Stage, since: Instant) {
         let ns = since.elapsed().as_nanos() as u64;
@@ -32,7 +32,7 @@ impl Clockwork {
         let (ms, ms_min) = (ns / 1_000_000, self.slow_ms_min.get());
         if ms_min > 0 && ms >= ms_min && stage == Stage::Sync {
             let time_s = clock::now_ms() / 1000;
-            self.events.borrow_mut().note(LOG_WRITE, time_s, ms);
+            self.events.borrow_mut().record(LOG_WRITE, time_s, ms);
         }
     }
 
@@ -47,20 +47,20 @@ impl Clockwork {
 /// A log whose appends are timed.
 pub struct TimedLog {
     pub log: Rc<dyn Log>,
-    pub clockwork: Rc<Clockwork>,
+    pub timers: Rc<StageTimers>,
 }
 
 impl Log for TimedLog {
     fn append(&self, records: Vec<Record>, done: Done) {
-        let begun = Instant::now();
-        let clockwork = self.clockwork.clone();
+        let started = Instant::now();
+        let timers = self.timers.clone();
         let timed: Done = Box::new(move |result| {
-            clockwork.record(Stage::Sync, begun);
-            clockwork.done.set(Some(Instant::now()));
+            timers.record(Stage::Sync, started);
+            timers.done.set(Some(Instant::now()));
             done(result);
         });
         self.log.append(records, timed);
-        self.clockwork.record(Stage::Append, begun);
+        self.timers.record(Stage::Append, started);
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {

@@ -5,13 +5,13 @@ use crate::catalog::version;
 use crate::metrics::Histogram;
 use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{ClusterCounters, ClusterView, Indexes, MemberView, address_of};
-use crate::raft::{Applier, Role, shown_term};
+use crate::raft::{Applier, Role, display_term};
 
 use super::Raft;
 
 impl Raft {
     /// Where the leader before was reached, and where the present one is, once for each that takes over.
-    pub fn new_leader(&self) -> Option<[NodeAddress; 2]> {
+    pub fn take_leader_change(&self) -> Option<[NodeAddress; 2]> {
         let leader = self.group.leader()?;
         if self.last_leader.borrow().as_ref() == Some(&leader) {
             return None;
@@ -28,37 +28,37 @@ impl Raft {
     }
 
     /// The cluster's id, unless another one was asked for.
-    fn shown_replication_id(&self) -> u64 {
-        let asked_for = self.replication_id.get();
-        asked_for.unwrap_or_else(|| self.cluster_id.known())
+    fn effective_replication_id(&self) -> u64 {
+        let overridden = self.replication_id.get();
+        overridden.unwrap_or_else(|| self.cluster_id.known())
     }
 
     /// How this node sees the groups of its cluster now.
     pub fn topology(&self) -> Topology {
         let groups = self.groups.as_ref();
-        let alone = || Topology {
+        let standalone = || Topology {
             owned: Some(crate::slot::SlotRange::ALL),
             ..Topology::default()
         };
-        groups.map_or_else(alone, |groups| groups.topology())
+        groups.map_or_else(standalone, |groups| groups.topology())
     }
 
     /// How this node sees its cluster now.
     pub fn cluster_view(&self) -> ClusterView {
         let state = self.group.state();
-        let leads = state.role == Role::Leader;
+        let is_leader = state.role == Role::Leader;
         let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
         let members = state.members.iter().map(|member| {
             // Followers hear of their leader only.
-            let is_heard_of = leads || state.leader == Some(member.member.id);
+            let is_tracked = is_leader || state.leader == Some(member.member.id);
             MemberView {
                 id: member.member.id,
                 address: address_of(&member.member),
                 zone: member.member.zone.clone(),
                 voter: member.is_voter,
                 is_witness: member.member.is_witness,
-                reachable: !is_heard_of
-                    || rpc.map_or(member.is_reachable, |rpc| rpc.reaches(member)),
+                reachable: !is_tracked
+                    || rpc.map_or(member.is_reachable, |rpc| rpc.is_reachable(member)),
                 last_contact_ms: member.last_contact_ms,
                 matched_index: member.matched_index,
             }
@@ -69,16 +69,16 @@ impl Raft {
         let connections = rpc.map(|rpc| rpc.transport.connections());
         let transport = rpc.map(|rpc| rpc.transport.counters());
         let transport = transport.unwrap_or_default();
-        let relayed = self.sequencer.counts();
+        let counts = self.sequencer.counts();
         ClusterView {
             node_id: state.node_id,
             cluster_id: self.cluster_id.known(),
-            replication_id: self.shown_replication_id(),
+            replication_id: self.effective_replication_id(),
             memory_limit: self.memory.limit(),
             role: state.role,
-            term: shown_term(state.term),
+            term: display_term(state.term),
             version: self.catalog.version(),
-            version_spoken: version::spoken(),
+            version_spoken: version::supported(),
             leader_id: state.leader,
             last_leader_id: state.leader.or(last_leader),
             has_quorum: state.has_quorum && state.failure.is_none(),
@@ -96,11 +96,11 @@ impl Raft {
                     .map_or(0, |meta| meta.position.index),
             },
             counters: ClusterCounters {
-                elections: state.terms_begun,
+                elections: state.terms_started,
                 leader_changes: self.leader_changes.get(),
-                proposals_failed: relayed.failed,
-                batches_forwarded: relayed.forwarded,
-                strangers_dropped: transport.strangers_dropped,
+                proposals_failed: counts.failed,
+                batches_forwarded: counts.forwarded,
+                strangers_dropped: transport.unauthenticated_dropped,
                 snapshots_sent: transport.checkpoints_sent,
                 snapshots_taken: self.state_machine.installed(),
             },

@@ -6,60 +6,61 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::acl::{DEFAULT, Password, is_name, merged, without_clear_text};
-use crate::client::{Client, Flow, Request, answer};
+use crate::acl::{DEFAULT, Password, is_name, join_selectors, without_clear_text};
+use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{
-    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, reading, redacted, user_show, users_of_file,
+    DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted, rule_options, user_show,
+    users_of_file,
 };
 use crate::config::replace_file;
 use crate::node::core::engine::Engine;
-use crate::node::core::outbox::Refused;
-use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::node::core::outbox::AclDenial;
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 use crate::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 
 use super::admit::context_of;
-use super::functions::Functions;
+use super::handlers::SessionHandlers;
 
-pub(super) const FUNCTIONS: Functions = &[
+pub(super) const FUNCTIONS: SessionHandlers = &[
     ("auth", auth),
     ("acl|setuser", set_user),
     ("acl|deluser", delete_users),
     ("acl|load", load),
     ("acl|save", save),
     ("acl|getuser", |engine, client, request| {
-        shown(client, || {
+        reply_after_pending(client, || {
             Ok(user_show::user(&engine.users, request.args.get(2)))
         })
     }),
     ("acl|list", |engine, client, _| {
-        shown(client, || Ok(user_show::list(&engine.users)))
+        reply_after_pending(client, || Ok(user_show::list(&engine.users)))
     }),
     ("acl|users", |engine, client, _| {
-        shown(client, || Ok(user_show::names(&engine.users)))
+        reply_after_pending(client, || Ok(user_show::names(&engine.users)))
     }),
     ("acl|dryrun", |engine, client, request| {
-        shown(client, || user_show::dry_run(&engine.users, request.args))
+        reply_after_pending(client, || user_show::dry_run(&engine.users, request.args))
     }),
     ("acl|whoami", |_, client, _| {
         let name = client.session.login.name().map(<[u8]>::to_vec);
-        answer(client, Ok(name.map_or(Reply::Null, Reply::bulk_owned)))
+        reply_now(client, Ok(name.map_or(Reply::Null, Reply::bulk_owned)))
     }),
     ("acl|cat", |engine, client, request| {
         match request.args.len() {
-            2..=3 => answer(client, user_show::categories(request.args)),
-            _ => engine.refuse(client, other_arguments(request.args)),
+            2..=3 => reply_now(client, user_show::categories(request.args)),
+            _ => engine.refuse(client, arity_error(request.args)),
         }
     }),
     ("acl|genpass", |engine, client, request| {
         match request.args.len() {
-            2..=3 => answer(client, user_show::password(request.args)),
-            _ => engine.refuse(client, other_arguments(request.args)),
+            2..=3 => reply_now(client, user_show::password(request.args)),
+            _ => engine.refuse(client, arity_error(request.args)),
         }
     }),
     ("acl|log", log),
 ];
 
-fn other_arguments(args: Args<'_>) -> Error {
+fn arity_error(args: Args<'_>) -> Error {
     let name = String::from_utf8_lossy(args.get(1));
     Error::new(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try ACL HELP."
@@ -67,10 +68,13 @@ fn other_arguments(args: Args<'_>) -> Error {
 }
 
 /// Answers what this node knows of the users, behind what the connection has changed itself.
-fn shown(client: &mut Client, show: impl FnOnce() -> Result<Reply<'static>, Error>) -> Flow {
+fn reply_after_pending(
+    client: &mut Client,
+    build_reply: impl FnOnce() -> Result<Reply<'static>, Error>,
+) -> Flow {
     match client.has_ordered() || client.has_remote() {
         true => Flow::Wait,
-        false => answer(client, show()),
+        false => reply_now(client, build_reply()),
     }
 }
 
@@ -81,14 +85,14 @@ fn auth(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         2 if engine.knows_users() && engine.users.default_user().takes_any() => {
             let text = "ERR AUTH <password> called without any password configured for the default \
                         user. Are you sure your configuration is correct?";
-            return answer(client, Err(Error::fixed(text)));
+            return reply_now(client, Err(Error::fixed(text)));
         }
         2 => (DEFAULT, args.get(1)),
         3 => (args.get(1), args.get(2)),
-        _ => return answer(client, Err(Error::SYNTAX)),
+        _ => return reply_now(client, Err(Error::SYNTAX)),
     };
     match log_in(engine, client, request, name, password) {
-        Ok(()) => answer(client, Ok(Reply::Ok)),
+        Ok(()) => reply_now(client, Ok(Reply::Ok)),
         Err(flow) => flow,
     }
 }
@@ -108,28 +112,31 @@ pub(super) fn log_in(
     }
     if !engine.knows_users() {
         let flow = engine.await_users(client);
-        return Err(flow.unwrap_or_else(|| answer(client, Err(engine.no_users_yet()))));
+        return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.no_users_yet()))));
     }
     // For any name, so that the time it takes does not tell which ones there are.
     let password = Password::of(password);
     let user = engine.users.get(name);
     if let Some(user) = user.filter(|user| user.takes(&password)) {
-        client.session.login.enter(user.clone(), engine.leader_ms());
+        client
+            .session
+            .login
+            .log_in(user.clone(), engine.leader_ms());
         return Ok(());
     }
-    let refused = Refused {
+    let denial = AclDenial {
         reason: "auth",
         context: context_of(client),
         object: request.args.get(0),
         user: name,
         client: client.line(),
     };
-    engine.out.note_refusal(&mut engine.metrics, refused);
+    engine.outbox.record_denial(&mut engine.metrics, denial);
     engine.metrics.error_replied("WRONGPASS");
     let seq = client.await_remote();
     engine
         .auth_throttle
-        .hold(request.id, seq, &client.session.address);
+        .delay_reply(request.id, seq, &client.session.address);
     Err(Flow::Continue)
 }
 
@@ -148,7 +155,7 @@ fn change_users(
 
 /// Whether a change of users of this connection has to wait: what it changed before is to be known here.
 pub(super) fn is_busy(engine: &Engine, client: &Client) -> bool {
-    !engine.has_room() || client.has_ordered() || client.has_remote()
+    !engine.has_capacity() || client.has_ordered() || client.has_remote()
 }
 
 /// `CONFIG SET requirepass`: the default user's only password; where it is empty, none is needed.
@@ -178,13 +185,13 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     let (name, words) = (request.args.get(2), request.args.iter_from(3));
     if !is_name(name) {
         let text = "ERR Usernames can't contain spaces or null characters";
-        return answer(client, Err(Error::fixed(text)));
+        return reply_now(client, Err(Error::fixed(text)));
     }
-    let rules = match merged(&words.collect::<Vec<_>>()) {
+    let rules = match join_selectors(&words.collect::<Vec<_>>()) {
         Ok(rules) => rules,
         Err(open) => {
             let open = redacted(open);
-            return answer(
+            return reply_now(
                 client,
                 Err(Error::new(format!(
                     "ERR Unmatched parenthesis in acl selector starting at '{open}'."
@@ -192,13 +199,13 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
             );
         }
     };
-    let reading = reading(&engine.config);
+    let options = rule_options(&engine.config);
     let known = engine.users.get(name).map(Arc::as_ref);
-    let rules = match check_rules(known, name, &rules, &reading) {
+    let rules = match check_rules(known, name, &rules, &options) {
         Ok(rules) => rules,
-        Err(error) => return answer(client, Err(error)),
+        Err(error) => return reply_now(client, Err(error)),
     };
-    let all_channels: &[u8] = if reading.all_channels { b"1" } else { b"0" };
+    let all_channels: &[u8] = if options.all_channels { b"1" } else { b"0" };
     let mut arguments = vec![all_channels.to_vec(), name.to_vec()];
     arguments.extend(
         rules
@@ -216,7 +223,7 @@ fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     let names: Vec<&[u8]> = request.args.iter_from(2).collect();
     if names.contains(&DEFAULT) {
         let text = "ERR The 'default' user cannot be removed";
-        return answer(client, Err(Error::fixed(text)));
+        return reply_now(client, Err(Error::fixed(text)));
     }
     change_users(engine, client, request.id, DELETE_USERS, &names)
 }
@@ -233,15 +240,15 @@ fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         return Flow::Wait;
     }
     if engine.config.acl_file().is_none() {
-        return answer(client, Err(NO_FILE));
+        return reply_now(client, Err(NO_FILE));
     }
     let users = match users_of_file(&engine.config) {
         Ok(users) => users,
-        Err(why) => {
-            return answer(
+        Err(reason) => {
+            return reply_now(
                 client,
                 Err(Error::new(format!(
-                    "ERR {why}. WARNING: ACL errors detected, no change to the previously active ACL \
+                    "ERR {reason}. WARNING: ACL errors detected, no change to the previously active ACL \
                      rules was performed"
                 ))),
             );
@@ -260,7 +267,7 @@ fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
         return Flow::Wait;
     }
     let Some(file) = engine.config.acl_file() else {
-        return answer(client, Err(NO_FILE));
+        return reply_now(client, Err(NO_FILE));
     };
     let lines = engine.users.iter().map(|user| user_show::user_line(user));
     let text: Vec<u8> = lines
@@ -273,7 +280,7 @@ fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
              information",
         )
     });
-    answer(client, saved.map(|()| Reply::Ok))
+    reply_now(client, saved.map(|()| Reply::Ok))
 }
 
 /// Entries that `ACL LOG` shows without a word.
@@ -283,16 +290,21 @@ const LOG_ENTRIES: usize = 10;
 fn log(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let count = match args.at(2) {
-        _ if args.len() > 3 => return engine.refuse(client, other_arguments(args)),
+        _ if args.len() > 3 => return engine.refuse(client, arity_error(args)),
         None => LOG_ENTRIES,
         Some(_) if args.is(2, "reset") => {
-            return engine.ask(client, request.id, Question::ResetRefusals, Purpose::Done);
+            return engine.query_all_cores(
+                client,
+                request.id,
+                CoreRequest::ResetAclLog,
+                Continuation::Done,
+            );
         }
         Some(count) => match parse_int(count) {
             Some(count) => count.max(0) as usize,
-            None => return answer(client, Err(Error::NOT_INTEGER)),
+            None => return reply_now(client, Err(Error::NOT_INTEGER)),
         },
     };
-    let purpose = Purpose::Refusals(count);
-    engine.ask(client, request.id, Question::Refusals, purpose)
+    let continuation = Continuation::AclLog(count);
+    engine.query_all_cores(client, request.id, CoreRequest::AclLog, continuation)
 }

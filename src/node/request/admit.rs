@@ -16,13 +16,13 @@ use crate::catalog::{Phase, version};
 use crate::client::{Client, Flow};
 use crate::clock;
 use crate::command::{
-    FOLLOW, Flags, Group, Keys, READ_ONLY, REFUSED, Route, Spec, may_write, mutation, permits,
-    placement, queued_command,
+    Flags, Group, Keys, READ_ONLY, REFUSED, Route, SOURCE_BATCH, Spec, may_write, mutation,
+    permits, placement, queued_command,
 };
 use crate::error::{Unavailable, WITHHELD_VOTE};
-use crate::limits::{ARGS_MAX_VERSION_1, BATCH_PATIENCE_MS};
+use crate::limits::{ARGS_MAX_VERSION_1, BATCH_TIMEOUT_MS};
 use crate::node::core::engine::Engine;
-use crate::node::core::outbox::Refused;
+use crate::node::core::outbox::AclDenial;
 use crate::resp::{Args, Error};
 use crate::session::Transaction;
 use crate::slot::slot_of;
@@ -30,7 +30,7 @@ use crate::slot::slot_of;
 use super::dispatch::is_eventual;
 
 /// After how many ms a further connection that speaks HTTP is worth a line, as Redis.
-const HTTP_TOLD_AGAIN_MS: u64 = 60_000;
+const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
 const LOADING: Error = Error::fixed("LOADING a full sync from the source is in progress");
 
@@ -44,28 +44,28 @@ const NO_USERS_YET: &str =
 const NO_DATA_YET: &str = "LOADING this node has not heard from its cluster since it started";
 
 impl Engine {
-    /// The command that `found` names, if it may be taken here and now; else what its connection does.
+    /// The command that `resolved` names, if it may be taken here and now; else what its connection does.
     #[inline]
     pub(super) fn admit(
         &mut self,
         client: &mut Client,
-        found: &Result<&'static Spec, Error>,
+        resolved: &Result<&'static Spec, Error>,
         args: Args<'_>,
     ) -> Result<&'static Spec, Flow> {
-        match found {
+        match resolved {
             // Also what needs no log is answered behind the replies that do.
             _ if client.is_full() => Err(Flow::Wait),
-            Ok(spec) if client.session.login.is_free() => match self.barrier.is_open() {
+            Ok(spec) if client.session.login.is_unrestricted() => match self.admission.is_open() {
                 true => Ok(spec),
-                false => self.look_at(client, spec, args),
+                false => self.admit_slow_path(client, spec, args),
             },
-            Ok(spec) => match self.denial(client, spec, args) {
+            Ok(spec) => match self.check_access(client, spec, args) {
                 Some(error) => Err(match self.await_users(client) {
                     Some(flow) => flow,
                     None => self.refuse(client, error),
                 }),
-                None if self.barrier.is_open() => Ok(spec),
-                None => self.look_at(client, spec, args),
+                None if self.admission.is_open() => Ok(spec),
+                None => self.admit_slow_path(client, spec, args),
             },
             // A line of an HTTP request, and no command.
             Err(_) if args.is(0, "post") || args.is(0, "host:") => Err(self.refuse_http(client)),
@@ -74,14 +74,14 @@ impl Engine {
     }
 
     #[cold]
-    fn look_at(
+    fn admit_slow_path(
         &mut self,
         client: &mut Client,
         spec: &'static Spec,
         args: Args<'_>,
     ) -> Result<&'static Spec, Flow> {
         client.session.last_command = spec.name;
-        if self.holds_back(client, spec) {
+        if self.is_paused_for(client, spec) {
             client.is_postponed = true;
             return Err(Flow::Wait);
         }
@@ -105,7 +105,7 @@ impl Engine {
         if self.catalog.is_partitioned() && !self.runs_here(placement(spec, args)) {
             return Ok(spec);
         }
-        if let Some(error) = self.refused_by_source(spec) {
+        if let Some(error) = self.replica_mode_error(spec) {
             return Err(self.refuse(client, error));
         }
         if self.awaits_memory(client, spec) {
@@ -115,8 +115,8 @@ impl Engine {
         if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
-        let refused = self.without_data(spec, args);
-        let refused = refused.or_else(|| self.too_new(spec));
+        let refused = self.witness_error(spec, args);
+        let refused = refused.or_else(|| self.version_error(spec));
         match refused.or_else(|| self.moved_to_leader(client, spec, args)) {
             Some(error) => Err(self.refuse(client, error)),
             None => Ok(spec),
@@ -126,7 +126,7 @@ impl Engine {
     /// Whether a write that needs memory is refused.
     #[inline]
     pub(super) fn is_memory_full(&self) -> bool {
-        self.barrier.oom.is_full(&self.memory)
+        self.admission.oom.is_full(&self.memory)
     }
 
     /// Whether a request that may need memory waits, because an earlier command may be about to free some.
@@ -139,14 +139,14 @@ impl Engine {
             }
         };
         // Asked before the usage: freeing may end between the two.
-        let is_settling = may_grow && self.barrier.oom.is_settling();
+        let may_free_soon = may_grow && self.admission.oom.may_free_soon();
         if !may_grow || !self.is_memory_full() {
             return false;
         }
-        if is_settling {
-            self.barrier.oom.waited_ms = self.now_ms;
+        if may_free_soon {
+            self.admission.oom.waited_ms = self.now_ms;
         }
-        is_settling || client.has_ordered()
+        may_free_soon || client.has_ordered()
     }
 
     /// Refuses a command with more arguments than the nodes of version 1 can decode, while there may be one.
@@ -155,7 +155,7 @@ impl Engine {
             return None;
         }
         let mut count = args.len();
-        if spec.id == FOLLOW {
+        if spec.id == SOURCE_BATCH {
             // Its arguments are whole commands.
             let commands = args.iter_from(1).filter_map(mutation::head);
             count = commands.map(|head| head.count as usize + 1).max()?;
@@ -170,30 +170,30 @@ impl Engine {
 
     /// What is not for clients while the cluster follows another server: writes, and reads while that one's
     /// data comes.
-    fn refused_by_source(&self, spec: &Spec) -> Option<Error> {
-        let phase = self.barrier.follows()?;
+    fn replica_mode_error(&self, spec: &Spec) -> Option<Error> {
+        let phase = self.admission.source_phase()?;
         if spec.flags.has(Flags::WRITE) && !may_write(spec) {
             // A follower may not have heard yet that the source was left: the log refuses what is to be refused.
             return self.leads().then_some(READ_ONLY);
         }
-        let is_of_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
-        (phase == Phase::Loading && is_of_keys).then_some(LOADING)
+        let reads_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
+        (phase == Phase::Loading && reads_keys).then_some(LOADING)
     }
 
     /// Whether a pause holds this request back.
-    fn holds_back(&self, client: &Client, spec: &Spec) -> bool {
+    fn is_paused_for(&self, client: &Client, spec: &Spec) -> bool {
         let writes = || match &client.session.transaction {
             Some(transaction) => spec.name == "exec" && transaction.writes,
             None => spec.writes() || spec.publishes(),
         };
-        let pause = self.barrier.pause();
+        let pause = self.admission.pause();
         let is_held = pause.is_some_and(|pause| pause.all || writes());
         // A replica that is not heard would be cut off.
         is_held && !client.session.is_executing() && client.replica.is_none()
     }
 
     /// Why a command cannot be taken before the cluster's version has risen, where that is so.
-    fn too_new(&self, spec: &Spec) -> Option<Error> {
+    fn version_error(&self, spec: &Spec) -> Option<Error> {
         let version = self.catalog.version();
         (spec.version > version).then(|| {
             Error::new(format!(
@@ -208,11 +208,13 @@ impl Engine {
     /// leader is known there is nowhere to send it: what comes then waits for one as elsewhere, and
     /// is carried out.
     fn moved_to_leader(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Error> {
-        if !self.barrier.redirects() {
+        if !self.admission.redirects() {
             return None;
         }
-        let leader = self.stand.leader.as_ref()?;
-        if spec.route == Route::Session || (spec.route == Route::Read && self.reads_now(client)) {
+        let leader = self.status.leader.as_ref()?;
+        if spec.route == Route::Session
+            || (spec.route == Route::Read && self.can_read_locally(client))
+        {
             return None;
         }
         let slot = self.first_slot(spec, args)?;
@@ -222,23 +224,23 @@ impl Engine {
     /// The slot of the first key that a command names.
     fn first_slot(&self, spec: &Spec, args: Args<'_>) -> Option<u16> {
         let mut first = None;
-        crate::command::each_place(&self.catalog, spec, 0, args, &mut |_, key| {
+        crate::command::each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
             first.get_or_insert(slot_of(key));
         });
         first
     }
 
     /// What a witness says to who wants keys, or anything else that the log makes.
-    fn without_data(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+    fn witness_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         let needs_data = spec.route != Route::Session || !matches!(spec.keys, Keys::None);
-        if !self.barrier.is_witness() || !needs_data {
+        if !self.admission.is_witness() || !needs_data {
             return None;
         }
-        let why = Unavailable::Witness;
-        let text = match (&self.stand.leader, self.first_slot(spec, args)) {
+        let reason = Unavailable::Witness;
+        let text = match (&self.status.leader, self.first_slot(spec, args)) {
             (Some(leader), Some(slot)) => format!("MOVED {slot} {leader}"),
-            (Some(leader), None) => format!("{why}: ask {leader}"),
-            (None, _) => format!("{why}, and no leader is known"),
+            (Some(leader), None) => format!("{reason}: ask {leader}"),
+            (None, _) => format!("{reason}, and no leader is known"),
         };
         Some(Error::new(text))
     }
@@ -247,8 +249,8 @@ impl Engine {
     /// browser send commands in the body of a request, but not without these words before them.
     #[cold]
     fn refuse_http(&mut self, client: &Client) -> Flow {
-        if self.now_ms.saturating_sub(self.barrier.http_told_ms) > HTTP_TOLD_AGAIN_MS {
-            self.barrier.http_told_ms = self.now_ms;
+        if self.now_ms.saturating_sub(self.admission.http_logged_ms) > HTTP_LOG_INTERVAL_MS {
+            self.admission.http_logged_ms = self.now_ms;
             tracing::warn!(
                 client = client.session.address,
                 "possible cross-protocol scripting attack: closed a connection that sent POST or Host:, \
@@ -260,7 +262,7 @@ impl Engine {
 
     /// Why a request may not be carried out for its connection, which may not do everything, or has asked for
     /// nothing before.
-    pub(super) fn denial(
+    pub(super) fn check_access(
         &mut self,
         client: &mut Client,
         spec: &'static Spec,
@@ -270,14 +272,17 @@ impl Engine {
             if !self.knows_users() {
                 // Even the catalog's older users may show that there is a password.
                 let is_open = self.users.default_user().is_open() || spec.flags.has(Flags::NO_AUTH);
-                return (!is_open || !is_harmless(spec)).then(|| self.no_users_yet());
+                return (!is_open || !is_allowed_while_loading(spec)).then(|| self.no_users_yet());
             }
             let default = self.users.default_user();
-            client.session.login.begin(default, self.leader_ms());
+            client
+                .session
+                .login
+                .start_as_default(default, self.leader_ms());
         }
         let login = &client.session.login;
-        let user = login.user().filter(|_| !login.is_free())?;
-        if login.is_stranger(user) {
+        let user = login.user().filter(|_| !login.is_unrestricted())?;
+        if login.needs_auth(user) {
             return (!spec.flags.has(Flags::NO_AUTH)).then_some(NO_AUTH);
         }
         let denied = match permits(user, spec, args) {
@@ -286,21 +291,22 @@ impl Engine {
         };
         let user = user.clone();
         client.session.last_command = spec.name;
-        let refused = Refused {
+        let refused = AclDenial {
             reason: denied.reason.name(),
             context: context_of(client),
             object: denied.object(spec, args),
             user: user.name(),
             client: client.line(),
         };
-        self.out.note_refusal(&mut self.metrics, refused);
+        self.outbox.record_denial(&mut self.metrics, refused);
         Some(denied.error(&user, spec))
     }
 
     /// Refuses a restricted user's script whose calls the shard would check against older rules than the saved ones.
     fn stale_script(&self, client: &Client, spec: &Spec) -> Option<Error> {
         let is_script = spec.group == Group::Scripting && spec.route == Route::Read;
-        let is_stale = is_script && self.user_source.saved().is_some() && self.reads_now(client);
+        let is_stale =
+            is_script && self.user_source.saved().is_some() && self.can_read_locally(client);
         is_stale.then(|| self.loading(NO_DATA_YET))
     }
 
@@ -312,12 +318,12 @@ impl Engine {
     }
 
     fn is_starting(&self) -> bool {
-        clock::steady_ms().saturating_sub(self.startup.served_ms) < BATCH_PATIENCE_MS
+        clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms) < BATCH_TIMEOUT_MS
     }
 
     /// Whether anybody can be authenticated: see `user_source`. A single node decides that itself.
     pub(super) fn knows_users(&self) -> bool {
-        self.are_users_known || !self.stand.has_peers()
+        self.are_users_known || !self.status.has_peers()
     }
 
     /// Whether a request needs a catalog that the log has yet to bring: without one, the node knows neither its
@@ -326,7 +332,10 @@ impl Engine {
     /// The embedding application has no user, and its calls wait for a leader as usual. Only those meant for an
     /// eventual database are held: in the log they would reach the hidden replicated database of that number.
     fn lacks_catalog(&self, client: &Client, spec: &Spec) -> bool {
-        if self.catalog.has_begun() || !self.stand.has_peers() || is_harmless(spec) {
+        if self.catalog.is_initialized()
+            || !self.status.has_peers()
+            || is_allowed_while_loading(spec)
+        {
             return false;
         }
         let session = &client.session;
@@ -339,7 +348,7 @@ impl Engine {
     }
 
     fn loading(&self, text: &str) -> Error {
-        Error::new(match self.stand.troubles.are_votes_withheld {
+        Error::new(match self.status.degraded.are_votes_withheld {
             true => format!("{text}: {WITHHELD_VOTE}"),
             false => {
                 format!("{text}. See its log for the reason. To change its settings, restart it")
@@ -348,16 +357,16 @@ impl Engine {
     }
 
     /// Whether a connection would have to give a password before it is served.
-    pub fn is_stranger(&self, client: &Client) -> bool {
+    pub fn is_unauthenticated(&self, client: &Client) -> bool {
         let login = &client.session.login;
         let user = login.user().unwrap_or(self.users.default_user());
-        !login.is_free() && login.is_stranger(user)
+        !login.is_unrestricted() && login.needs_auth(user)
     }
 
     /// Looks at queued commands once more now that `EXEC` has come: each that is not allowed any more answers
     /// with an error, in its place.
     #[cold]
-    pub(super) fn look_at_queued(&mut self, client: &Client, transaction: &mut Transaction) {
+    pub(super) fn recheck_queued(&mut self, client: &Client, transaction: &mut Transaction) {
         let Some(user) = client.session.login.user().cloned() else {
             return;
         };
@@ -367,14 +376,14 @@ impl Engine {
                 continue;
             };
             let error = permits(&user, spec, args).err().map(|denied| {
-                let refused = Refused {
+                let refused = AclDenial {
                     reason: denied.reason.name(),
                     context: "multi",
                     object: denied.object(spec, args),
                     user: user.name(),
                     client: client.line(),
                 };
-                self.out.note_refusal(&mut self.metrics, refused);
+                self.outbox.record_denial(&mut self.metrics, refused);
                 denied.error_in_exec()
             });
             if let Some(error) = error.or_else(|| self.stale_script(client, spec)) {
@@ -396,7 +405,7 @@ pub(super) fn context_of(client: &Client) -> &'static str {
 
 /// What anybody may ask of a node that is not part of its cluster yet: how it is, and nothing that changes
 /// anything, or that tells of keys once there are some.
-fn is_harmless(spec: &Spec) -> bool {
+fn is_allowed_while_loading(spec: &Spec) -> bool {
     let is_guarded = spec.flags.has(Flags::ADMIN)
         || spec.flags.has(Flags::PUBSUB)
         || spec.name == "client|tracking";

@@ -14,11 +14,11 @@ use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::core::outbox::Link;
+use crate::node::core::outbox::ShardLink;
 use crate::node::groups::usage::Use;
-use crate::node::raft_status::Authority;
+use crate::node::raft_status::RaftRole;
 use crate::resp::{Args, Error};
-use crate::shard::{Call, Ending, Shard, WaiterId};
+use crate::shard::{Shard, UnblockReason, WaiterId, WaiterRetry};
 
 use super::dispatch::Target;
 
@@ -33,8 +33,9 @@ impl Engine {
     ) -> Flow {
         let Request { id, spec, args } = request;
         // Who tracks is told of changes behind the replies that it awaits. This one may never come.
-        let is_behind = client.session.tracking.is_on() && !client.is_idle();
-        if !self.has_room() || client.has_remote() || !client.reads.has_room() || is_behind {
+        let must_drain = client.session.tracking.is_on() && !client.is_idle();
+        if !self.has_capacity() || client.has_remote() || !client.reads.has_capacity() || must_drain
+        {
             return Flow::Wait;
         }
         let slot = match self.target(spec, args) {
@@ -43,75 +44,75 @@ impl Engine {
         };
         let hash = hash_of(client, args);
         // A waiter's write goes by the server's level, and its read is to see all that was acknowledged.
-        let may_look = durability.is_none()
-            && spec.waits.is_some_and(|waits| !waits.marks)
-            && (self.stand.standing.authority == Authority::Alone || !self.reads_now(client));
-        if spec.route == Route::Read || (may_look && client.blocking.has_waited_with(hash)) {
+        let may_read_first = durability.is_none()
+            && spec.waits.is_some_and(|waits| !waits.writes_when_empty)
+            && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
+        if spec.route == Route::Read || (may_read_first && client.blocking.has_waited_with(hash)) {
             self.push_read(client, id, spec.id, slot, args);
         } else {
             self.push_write(client, id, spec.id, slot, args, durability);
         }
         client.block(hash);
-        self.out
+        self.outbox
             .partition
-            .note_use(Use::PerGroup, spec.name, &client.session);
+            .record_use(Use::PerGroup, spec.name, &client.session);
         Flow::Continue
     }
 
     /// Ends a wait: the shard's core does, with word to the client.
-    pub(in crate::node) fn end_wait_of(
+    pub(in crate::node) fn unblock_waiter(
         &mut self,
         wait: Wait,
-        ending: Ending,
+        reason: UnblockReason,
         clients: &mut impl Clients,
     ) {
         let core = self.layout.core_of(wait.shard);
         if core != self.core {
-            let message = Message::EndWait(wait.waiter, ending);
-            return self.out.send(core, message);
+            let message = Message::Unblock(wait.waiter, reason);
+            return self.outbox.send(core, message);
         }
         self.with_waiters(clients, |shard, link| {
-            shard.end_wait(wait.waiter, ending, link)
+            shard.end_wait(wait.waiter, reason, link)
         });
     }
 
     /// Ends the waits of clients that are leaving, and those whose time is over. Answers whether there were
     /// any.
-    pub(in crate::node) fn end_waits(&mut self, clients: &mut impl Clients) -> bool {
-        let left = clients.take_left();
-        for wait in &left {
-            self.end_wait_of(*wait, Ending::Left, clients);
+    pub(in crate::node) fn expire_waiters(&mut self, clients: &mut impl Clients) -> bool {
+        let disconnected = clients.take_cancelled_waits();
+        for wait in &disconnected {
+            self.unblock_waiter(*wait, UnblockReason::Disconnected, clients);
         }
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
-        let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::steady_ms());
+        let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
         if is_due {
             self.with_waiters(clients, |shard, link| shard.end_waits_due(link));
         }
-        is_due || !left.is_empty()
+        is_due || !disconnected.is_empty()
     }
 
     /// How long the core may sleep for those that wait here.
-    pub(in crate::node) fn waits_for(&self) -> Option<Duration> {
+    pub(in crate::node) fn next_waiter_timeout(&self) -> Option<Duration> {
         let due_ms = self.shard.as_ref()?.next_wait_due_ms()?;
-        let left_ms = due_ms.saturating_sub(clock::steady_ms());
-        Some(Duration::from_millis(left_ms))
+        let remaining_ms = due_ms.saturating_sub(clock::monotonic_ms());
+        Some(Duration::from_millis(remaining_ms))
     }
 
     /// Proposes the commands of waiters that were called. Answers whether there were any.
-    pub(in crate::node) fn propose_calls(&mut self, clients: &mut impl Clients) -> bool {
+    pub(in crate::node) fn propose_woken(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         let is_paused = self.is_paused();
-        while self.has_room()
+        while self.has_capacity()
             && let Some(shard) = &mut self.shard
-            && let Some(call) = shard.next_call(is_paused)
+            && let Some(call) = shard.next_retry(is_paused)
         {
             any = true;
-            self.propose_call(&call, clients);
+            self.propose_for_waiter(&call, clients);
         }
         any
     }
 
-    fn propose_call(&mut self, call: &Call, clients: &mut impl Clients) {
+    fn propose_for_waiter(&mut self, call: &WaiterRetry, clients: &mut impl Clients) {
         let caller = call.caller.for_waiter(call.waiter, self.core, call.is_read);
         let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&call.command);
         if caller.read {
@@ -120,27 +121,27 @@ impl Engine {
         let level = self.durability(call.level);
         match self.batch_for(level) {
             Some(_) => self.writes.push(caller, level >= Durability::High, write),
-            None => self.call_refused(call.waiter, &Unavailable::NoReplicas, clients),
+            None => self.on_waiter_rejected(call.waiter, &Unavailable::NoReplicas, clients),
         }
     }
 
     /// The command of a waiter was refused: what may be tried again is.
-    pub(in crate::node) fn call_refused(
+    pub(in crate::node) fn on_waiter_rejected(
         &mut self,
         waiter: WaiterId,
-        why: &Unavailable,
+        reason: &Unavailable,
         clients: &mut impl Clients,
     ) {
-        let again = matches!(
-            why,
+        let is_retryable = matches!(
+            reason,
             Unavailable::NoLeader
                 | Unavailable::VotesWithheld
                 | Unavailable::NotLeader { .. }
                 | Unavailable::Busy(_)
         );
-        let error = (!again).then(|| Error::new(why.to_string()));
+        let error = (!is_retryable).then(|| Error::new(reason.to_string()));
         self.with_waiters(clients, |shard, link| {
-            shard.call_refused(waiter, error, link)
+            shard.retry_rejected(waiter, error, link)
         });
     }
 
@@ -148,10 +149,10 @@ impl Engine {
     pub(in crate::node) fn with_waiters<C: Clients>(
         &mut self,
         clients: &mut C,
-        act: impl FnOnce(&mut Shard, &mut Link<'_, C>),
+        act: impl FnOnce(&mut Shard, &mut ShardLink<'_, C>),
     ) {
         if let Some(shard) = &mut self.shard {
-            let mut link = self.out.link(&mut self.metrics, clients);
+            let mut link = self.outbox.link(&mut self.metrics, clients);
             act(shard, &mut link);
         }
     }

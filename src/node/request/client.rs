@@ -1,41 +1,41 @@
 //! `CLIENT ..`: what a connection says and asks of itself and of others.
 
-use crate::client::{Client, Flow, Request, answer};
+use crate::client::{Client, Flow, Request, reply_now};
 use crate::clock;
 use crate::command::{read_consistency, read_durability, timeout_ms};
-use crate::node::core::barrier::Pause;
+use crate::node::core::admission::Pause;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Filter, Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, Filter};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::session::ReplyMode;
 
-use super::functions::Functions;
+use super::handlers::SessionHandlers;
 use super::waiting;
 
-pub(super) const FUNCTIONS: Functions = &[
+pub(super) const FUNCTIONS: SessionHandlers = &[
     ("client|id", |_, client, _| {
         let id = client.session.id as i64;
-        answer(client, Ok(Reply::Int(id)))
+        reply_now(client, Ok(Reply::Int(id)))
     }),
     ("client|info", |engine, client, request| {
         let only = Filter {
             ids: vec![client.session.id],
             ..Filter::default()
         };
-        engine.ask(
+        engine.query_all_cores(
             client,
             request.id,
-            Question::Clients(only),
-            Purpose::ClientLines,
+            CoreRequest::Clients(only),
+            Continuation::ClientLines,
         )
     }),
     ("client|list", |engine, client, request| {
         match list_filter(request.args) {
             Ok(filter) => {
-                let question = Question::Clients(filter);
-                engine.ask(client, request.id, question, Purpose::ClientLines)
+                let query = CoreRequest::Clients(filter);
+                engine.query_all_cores(client, request.id, query, Continuation::ClientLines)
             }
-            Err(error) => answer(client, Err(error)),
+            Err(error) => reply_now(client, Err(error)),
         }
     }),
     ("client|kill", |engine, client, request| {
@@ -45,29 +45,29 @@ pub(super) const FUNCTIONS: Functions = &[
                     user: Some(user), ..
                 },
                 _,
-            )) if engine.users.get(user.as_bytes()).is_none() => answer(
+            )) if engine.users.get(user.as_bytes()).is_none() => reply_now(
                 client,
                 Err(Error::new(format!("ERR No such user '{user}'"))),
             ),
             Ok((filter, old_form)) => {
-                let purpose = Purpose::Killed { old_form };
-                engine.ask(client, request.id, Question::Kill(filter), purpose)
+                let continuation = Continuation::Killed { old_form };
+                engine.query_all_cores(client, request.id, CoreRequest::Kill(filter), continuation)
             }
-            Err(error) => answer(client, Err(error)),
+            Err(error) => reply_now(client, Err(error)),
         }
     }),
     ("client|getname", |_, client, _| {
         let name = &client.session.name;
         let reply = (!name.is_empty()).then(|| Reply::bulk_owned(name.clone()));
-        answer(client, Ok(reply.unwrap_or(Reply::Null)))
+        reply_now(client, Ok(reply.unwrap_or(Reply::Null)))
     }),
     ("client|setname", |_, client, request| {
-        let named = client.set_name(request.args.get(2));
-        answer(client, named.map(|()| Reply::Ok))
+        let result = client.set_name(request.args.get(2));
+        reply_now(client, result.map(|()| Reply::Ok))
     }),
     ("client|setinfo", |_, client, request| {
         let set = set_info(client, request.args);
-        answer(client, set.map(|()| Reply::Ok))
+        reply_now(client, set.map(|()| Reply::Ok))
     }),
     ("client|no-evict", |_, client, request| {
         on_or_off(client, request.args)
@@ -80,14 +80,19 @@ pub(super) const FUNCTIONS: Functions = &[
     }),
     ("client|pause", pause),
     ("client|unpause", |engine, client, request| {
-        engine.ask(client, request.id, Question::Pause(None), Purpose::Done)
+        engine.query_all_cores(
+            client,
+            request.id,
+            CoreRequest::Pause(None),
+            Continuation::Done,
+        )
     }),
     ("client|unblock", waiting::unblock),
     ("client|durability", durability),
     ("client|consistency", consistency),
 ];
 
-pub(super) const NO_NAME: Error =
+pub(super) const INVALID_NAME: Error =
     Error::fixed("ERR Client names cannot contain spaces, newlines or special characters.");
 
 impl Client {
@@ -96,8 +101,8 @@ impl Client {
     /// # Errors
     /// The name has blanks or line breaks; the one before stays.
     pub(super) fn set_name(&mut self, name: &[u8]) -> Result<(), Error> {
-        if !is_name(name) {
-            return Err(NO_NAME);
+        if !is_valid_name(name) {
+            return Err(INVALID_NAME);
         }
         self.session.name = name.to_vec();
         Ok(())
@@ -105,14 +110,14 @@ impl Client {
 }
 
 /// Whether it has no blanks and no line breaks.
-pub(super) fn is_name(name: &[u8]) -> bool {
+pub(super) fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
 /// `CLIENT SETINFO LIB-NAME|LIB-VER value`
 fn set_info(client: &mut Client, args: Args<'_>) -> Result<(), Error> {
     let value = args.get(3);
-    if !is_name(value) {
+    if !is_valid_name(value) {
         let name = String::from_utf8_lossy(args.get(2)).to_lowercase();
         return Err(Error::new(format!(
             "ERR {name} cannot contain spaces, newlines or special characters."
@@ -132,7 +137,7 @@ fn set_info(client: &mut Client, args: Args<'_>) -> Result<(), Error> {
 /// `CLIENT NO-EVICT ON|OFF`, `CLIENT NO-TOUCH ON|OFF`
 fn on_or_off(client: &mut Client, args: Args<'_>) -> Flow {
     let is_known = args.is(2, "on") || args.is(2, "off");
-    answer(client, is_known.then_some(Reply::Ok).ok_or(Error::SYNTAX))
+    reply_now(client, is_known.then_some(Reply::Ok).ok_or(Error::SYNTAX))
 }
 
 /// `CLIENT REPLY ON|OFF|SKIP`
@@ -143,11 +148,11 @@ fn set_reply_mode(client: &mut Client, args: Args<'_>) -> Flow {
         ("skip", ReplyMode::SkipNext),
     ];
     let Some((_, mode)) = modes.into_iter().find(|(word, _)| args.is(2, word)) else {
-        return answer(client, Err(Error::SYNTAX));
+        return reply_now(client, Err(Error::SYNTAX));
     };
     client.session.reply_mode = mode;
     match mode {
-        ReplyMode::On => answer(client, Ok(Reply::Ok)),
+        ReplyMode::On => reply_now(client, Ok(Reply::Ok)),
         ReplyMode::Off | ReplyMode::SkipNext => Flow::Continue,
     }
 }
@@ -156,10 +161,10 @@ fn set_reply_mode(client: &mut Client, args: Args<'_>) -> Flow {
 fn durability(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let level = engine.durability(client.session.durability);
     let Some(word) = request.args.at(2) else {
-        return answer(client, Ok(Reply::bulk_owned(level.name().to_string())));
+        return reply_now(client, Ok(Reply::bulk_owned(level.name().to_string())));
     };
     let level = read_durability(word).map(|level| client.session.durability = Some(level));
-    answer(client, level.map(|()| Reply::Ok))
+    reply_now(client, level.map(|()| Reply::Ok))
 }
 
 /// `CLIENT CONSISTENCY [level]`
@@ -168,15 +173,15 @@ fn consistency(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
     if args.len() == 2 {
         let level = client.session.consistency;
         let level = level.unwrap_or(engine.levels.consistency);
-        return answer(client, Ok(Reply::bulk_owned(level.to_string())));
+        return reply_now(client, Ok(Reply::bulk_owned(level.to_string())));
     }
     match read_consistency(args.skip(2)) {
         Ok((level, used)) if 2 + used == args.len() => {
             client.session.consistency = Some(level);
-            answer(client, Ok(Reply::Ok))
+            reply_now(client, Ok(Reply::Ok))
         }
-        Ok(_) => answer(client, Err(Error::SYNTAX)),
-        Err(error) => answer(client, Err(error)),
+        Ok(_) => reply_now(client, Err(Error::SYNTAX)),
+        Err(error) => reply_now(client, Err(error)),
     }
 }
 
@@ -211,7 +216,7 @@ fn client_type(word: &[u8]) -> Result<String, Error> {
 }
 
 /// `CLIENT KILL address`, or filters in pairs. Answers whether it was the first form.
-fn kill_filter(args: Args<'_>, own: u64) -> Result<(Filter, bool), Error> {
+fn kill_filter(args: Args<'_>, self_id: u64) -> Result<(Filter, bool), Error> {
     let text = |at: usize| String::from_utf8_lossy(args.get(at)).into_owned();
     if args.len() == 3 {
         return Ok((
@@ -223,7 +228,7 @@ fn kill_filter(args: Args<'_>, own: u64) -> Result<(Filter, bool), Error> {
         ));
     }
     let mut filter = Filter {
-        except: Some(own),
+        except: Some(self_id),
         ..Filter::default()
     };
     for at in (2..args.len()).step_by(2) {
@@ -278,11 +283,11 @@ pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'
     match timeout_ms {
         Ok(timeout_ms) => {
             let pause = Pause {
-                until_ms: clock::steady_ms().saturating_add(timeout_ms),
+                until_ms: clock::monotonic_ms().saturating_add(timeout_ms),
                 all: !args.is(3, "write"),
             };
-            let question = Question::Pause(Some(pause));
-            engine.ask(client, request.id, question, Purpose::Done)
+            let query = CoreRequest::Pause(Some(pause));
+            engine.query_all_cores(client, request.id, query, Continuation::Done)
         }
         Err(error) => engine.refuse(client, error),
     }

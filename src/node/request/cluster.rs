@@ -1,16 +1,16 @@
 //! Commands on the cluster: what they ask of the Raft core, and of a shard's.
 
-use crate::client::{Client, Flow, Request, answer};
-use crate::node::cluster::reply::{ClusterQuery, id_of};
+use crate::client::{Client, Flow, Request, reply_now};
+use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
 use crate::node::cluster::view::Change;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 use crate::node::groups::usage::Use;
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Reply, parse_int};
 use crate::slot::{SLOTS, shard_of, slot_of};
 
-use super::functions::Functions;
+use super::handlers::SessionHandlers;
 
 /// Answers from how this node sees its cluster; `Members`: from what the leader says of it as well.
 macro_rules! view {
@@ -19,17 +19,17 @@ macro_rules! view {
     };
     ($query:ident, $question:ident) => {
         |engine, client, request| {
-            let purpose = Purpose::Cluster(ClusterQuery::$query);
-            engine.ask_raft(client, request.id, Question::$question, purpose)
+            let purpose = Continuation::Cluster(ClusterQuery::$query);
+            engine.query_raft_core(client, request.id, CoreRequest::$question, purpose)
         }
     };
 }
 
-pub(super) const FUNCTIONS: Functions = &[
-    ("asking", |_, client, _| answer(client, Ok(Reply::Ok))),
+pub(super) const FUNCTIONS: SessionHandlers = &[
+    ("asking", |_, client, _| reply_now(client, Ok(Reply::Ok))),
     ("cluster|keyslot", |_, client, request| {
         let slot = slot_of(request.args.get(2));
-        answer(client, Ok(Reply::Int(slot.into())))
+        reply_now(client, Ok(Reply::Int(slot.into())))
     }),
     ("cluster|countkeysinslot", keys_in_slot),
     ("cluster|getkeysinslot", keys_in_slot),
@@ -78,36 +78,39 @@ fn slot_map(
     request: Request<'_>,
     query: ClusterQuery,
 ) -> Flow {
-    let partition = &mut engine.out.partition;
-    partition.note_use(Use::SlotMap, request.spec.name, &client.session);
-    engine.ask_raft(
+    let partition = &mut engine.outbox.partition;
+    partition.record_use(Use::SlotMap, request.spec.name, &client.session);
+    engine.query_raft_core(
         client,
         request.id,
-        Question::Members,
-        Purpose::Cluster(query),
+        CoreRequest::Members,
+        Continuation::Cluster(query),
     )
 }
 
 /// `ROLE`. The state of the link to a source is in the Raft core's report.
 fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let (question, purpose) = match engine.catalog.follows() {
-        true => (Question::Report, Purpose::ReplicaRole),
-        false => (Question::Cluster, Purpose::Cluster(ClusterQuery::Role)),
+    let (core_request, continuation) = match engine.catalog.has_active_source() {
+        true => (CoreRequest::Report, Continuation::ReplicaRole),
+        false => (
+            CoreRequest::Cluster,
+            Continuation::Cluster(ClusterQuery::Role),
+        ),
     };
-    engine.ask_raft(client, request.id, question, purpose)
+    engine.query_raft_core(client, request.id, core_request, continuation)
 }
 
 /// `CLUSTER REPLICAS node-id`
 fn replicas(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let query = ClusterQuery::ClusterReplicas(id_of(request.args.get(2)));
-    let purpose = Purpose::Cluster(query);
-    engine.ask_raft(client, request.id, Question::Members, purpose)
+    let query = ClusterQuery::ClusterReplicas(parse_node_id(request.args.get(2)));
+    let continuation = Continuation::Cluster(query);
+    engine.query_raft_core(client, request.id, CoreRequest::Members, continuation)
 }
 
 /// `RAFT SNAPSHOT`
 fn snapshot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let question = Question::Checkpoint(Save::Behind);
-    engine.ask_raft(client, request.id, question, Purpose::Done)
+    let core_request = CoreRequest::Checkpoint(Save::Queued);
+    engine.query_raft_core(client, request.id, core_request, Continuation::Done)
 }
 
 /// `RAFT ADDPEER|REMOVEPEER|PROMOTE|DEMOTE|TRANSFER ..`: answered once it holds.
@@ -120,8 +123,13 @@ fn change(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
     let words = request.args.iter_from(first).map(String::from_utf8_lossy);
     let words = words.fold(kind.to_string(), |words, word| words + " " + &word);
     match words.parse::<Change>() {
-        Ok(change) => engine.ask_raft(client, request.id, Question::Change(change), Purpose::Done),
-        Err(why) => engine.refuse(client, Error::new(format!("ERR {why}"))),
+        Ok(change) => engine.query_raft_core(
+            client,
+            request.id,
+            CoreRequest::Change(change),
+            Continuation::Done,
+        ),
+        Err(reason) => engine.refuse(client, Error::new(format!("ERR {reason}"))),
     }
 }
 
@@ -148,7 +156,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     if client.has_ordered() {
         return Flow::Wait;
     }
-    let question = Question::SlotKeys {
+    let core_request = CoreRequest::SlotKeys {
         db: client.session.db,
         slot: slot as u16,
         keys_max,
@@ -156,5 +164,11 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     let core = engine
         .layout
         .core_of(shard_of(slot as u16, engine.layout.shards));
-    engine.ask_core(client, request.id, core, question, Purpose::SlotKeys)
+    engine.query_core(
+        client,
+        request.id,
+        core,
+        core_request,
+        Continuation::SlotKeys,
+    )
 }

@@ -2,23 +2,23 @@
 
 use std::collections::HashSet;
 
-use crate::client::{Clients, FollowReport, replica_fields, replica_role, source_fields};
+use crate::client::{Clients, SourceLinkStatus, replica_fields, replica_role, source_fields};
 use crate::clock;
 use crate::command::{EXEC, by_id, by_name, latency, memory, user_show};
-use crate::eventual::Held;
+use crate::eventual::ReplicaStats;
 use crate::metrics::{
     self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, ServerInfo, Snapshot,
 };
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{self, Answer, Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{self, Continuation, CoreRequest, CoreResponse, Gather};
 use crate::psync::put_replicas;
-use crate::pubsub::{Audience, Listened};
+use crate::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::resp::{Error, OwnedArgs, Reply, encode};
 use crate::rt;
-use crate::session::Sought;
-use crate::tracking::Tracked;
+use crate::session::RedirectLookup;
+use crate::tracking::TrackingStats;
 
 use super::save::SHUTDOWN_FAILED;
 use super::{monitor, save, waiting};
@@ -27,7 +27,7 @@ use super::{monitor, save, waiting};
 macro_rules! each {
     ($kind:ident in $answers:expr) => {
         $answers.into_iter().filter_map(|answer| match answer {
-            Answer::$kind(content) => Some(content),
+            CoreResponse::$kind(content) => Some(content),
             _ => None,
         })
     };
@@ -35,49 +35,60 @@ macro_rules! each {
 
 impl Engine {
     /// Takes an answer to a question of this core; with the last one, the client gets its reply.
-    pub(in crate::node) fn answered(
+    pub(in crate::node) fn on_core_response(
         &mut self,
-        number: u64,
-        answer: Answer,
+        request_id: u64,
+        response: CoreResponse,
         clients: &mut impl Clients,
     ) {
-        let Some(mut gather) = self.gathers.answered(number, answer) else {
+        let Some(mut gather) = self.scatter_gather.on_response(request_id, response) else {
             return;
         };
-        if waiting::waits_on(self, &mut gather, clients) || save::shuts_down(self, &gather) {
+        if waiting::continue_wait(self, &mut gather, clients)
+            || save::finish_shutdown(self, &gather)
+        {
             return;
         }
-        if let Purpose::AudienceForPeer(answer) = &gather.purpose {
-            return answer.give(&audience(&gather.answers));
+        if let Continuation::SubscriptionsForPeer(response) = &gather.continuation {
+            return response.respond(&merge_subscriptions(&gather.responses));
         }
-        monitor::begin_watch(self, &gather, clients);
+        monitor::activate(self, &gather, clients);
         let mut reply = None;
-        if let Purpose::Eventual(join) = &gather.purpose {
-            let answers = each!(Eventual in gather.answers.drain(..));
-            reply = Some(join.finish(answers));
+        if let Continuation::Eventual(join) = &gather.continuation {
+            let responses = each!(Eventual in gather.responses.drain(..));
+            reply = Some(join.finish(responses));
         }
         let Some(client) = clients.client(gather.client) else {
             return;
         };
-        let is_sync = |answer: &mut Answer| matches!(answer, Answer::Sync(_));
-        if let Some(Answer::Sync(started)) = gather.answers.pop_if(is_sync) {
-            return client.begin_sync(gather.seq, started);
+        let is_sync = |response: &mut CoreResponse| matches!(response, CoreResponse::Sync(_));
+        if let Some(CoreResponse::Sync(started)) = gather.responses.pop_if(is_sync) {
+            return client.start_sync(gather.seq, started);
         }
-        match &gather.purpose {
+        match &gather.continuation {
             // These two requests are still in the connection's input, and are dispatched again.
-            Purpose::Census => audience(&gather.answers).complete_census(client, number),
-            Purpose::Seek => {
-                let found = each!(Client in &gather.answers).find_map(|found| *found);
-                client.session.tracking.sought =
-                    Some(found.map_or(Sought::NotThere, Sought::Found));
+            Continuation::SubscriberCounts => {
+                merge_subscriptions(&gather.responses).complete_script_counts(client, request_id)
             }
-            Purpose::Configured => {
-                let barriers = scatter_gather::each(0..self.layout.cores, Question::Barrier);
+            Continuation::FindClient => {
+                let found = each!(Client in &gather.responses).find_map(|found| *found);
+                client.session.tracking.redirect_lookup =
+                    Some(found.map_or(RedirectLookup::NotFound, RedirectLookup::Found));
+            }
+            Continuation::Configured => {
+                let barriers =
+                    scatter_gather::to_each_core(0..self.layout.cores, CoreRequest::Barrier);
                 let caller = (gather.client, gather.seq);
-                self.gathers
-                    .scatter(&mut self.out.mail, caller, Purpose::Done, barriers);
+                self.scatter_gather.scatter(
+                    &mut self.outbox.mail,
+                    caller,
+                    Continuation::Done,
+                    barriers,
+                );
             }
-            Purpose::Declare(settings) => super::admin::declare(self, &gather, settings, client),
+            Continuation::DeclareEventual(settings) => {
+                super::admin::declare_eventual(self, &gather, settings, client)
+            }
             _ => {
                 let reply = reply.unwrap_or_else(|| self.reply_of(&gather));
                 let protocol = client.session.protocol;
@@ -87,83 +98,90 @@ impl Engine {
     }
 
     fn reply_of(&self, gather: &Gather) -> Reply<'static> {
-        let answers = &gather.answers;
-        if let Some(error) = failure(answers)
-            && !matches!(gather.purpose, Purpose::Shutdown { .. })
+        let responses = &gather.responses;
+        if let Some(error) = failure(responses)
+            && !matches!(gather.continuation, Continuation::Shutdown { .. })
         {
             return Reply::Error(error);
         }
-        let counted = counted(answers);
-        match &gather.purpose {
-            Purpose::Info(sections) => {
-                Reply::Verbatim(metrics::info(sections, &self.snapshot(answers)))
+        let total = sum_counts(responses);
+        match &gather.continuation {
+            Continuation::Info(sections) => {
+                Reply::Verbatim(metrics::info(sections, &self.snapshot(responses)))
             }
-            Purpose::MemoryStats => memory::stats(&self.snapshot(answers)),
-            Purpose::MemoryDoctor => memory::doctor(&self.snapshot(answers)),
-            Purpose::LatencyDoctor => {
-                Reply::Verbatim(metrics::doctor(&self.snapshot(answers).stages))
+            Continuation::MemoryStats => memory::stats(&self.snapshot(responses)),
+            Continuation::MemoryDoctor => memory::doctor(&self.snapshot(responses)),
+            Continuation::LatencyDoctor => {
+                Reply::Verbatim(metrics::doctor(&self.snapshot(responses).stages))
             }
-            Purpose::LatencyLatest => latency::latest(&self.snapshot(answers).events),
-            Purpose::LatencyHistory(name) => latency::history(&self.snapshot(answers).events, name),
-            Purpose::LatencyGraph(name) => {
+            Continuation::LatencyLatest => latency::latest(&self.snapshot(responses).events),
+            Continuation::LatencyHistory(name) => {
+                latency::history(&self.snapshot(responses).events, name)
+            }
+            Continuation::LatencyGraph(name) => {
                 let now_s = clock::now_ms() / 1000;
-                latency::graph(&self.snapshot(answers).events, name, now_s)
+                latency::graph(&self.snapshot(responses).events, name, now_s)
             }
-            Purpose::LatencyReset => Reply::count(events_of(answers).len()),
-            Purpose::LatencyStages => latency::stages(&self.snapshot(answers).stages),
-            Purpose::LatencyHistogram(names) => {
-                latency_histogram(names, &self.snapshot(answers).commands)
+            Continuation::LatencyReset => Reply::count(events_of(responses).len()),
+            Continuation::LatencyStages => latency::stages(&self.snapshot(responses).stages),
+            Continuation::LatencyHistogram(names) => {
+                latency_histogram(names, &self.snapshot(responses).commands)
             }
-            Purpose::ClientLines => {
-                let lines = each!(Lines in answers);
+            Continuation::ClientLines => {
+                let lines = each!(Lines in responses);
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
             }
-            Purpose::SlowEntries(count) => {
-                slow_entries(answers, self.config.slowlog_len_max().min(*count))
+            Continuation::SlowEntries(count) => {
+                slow_entries(responses, self.config.slowlog_len_max().min(*count))
             }
-            Purpose::Refusals(count) => {
-                let refusals = each!(Refusals in answers).flatten();
-                user_show::refusals(refusals.cloned(), *count, clock::now_ms())
+            Continuation::AclLog(count) => {
+                let denials = each!(AclLog in responses).flatten();
+                user_show::acl_log(denials.cloned(), *count, clock::now_ms())
             }
-            Purpose::SlowCount => {
-                let entries = each!(Slow in answers).map(Vec::len);
+            Continuation::SlowCount => {
+                let entries = each!(Slow in responses).map(Vec::len);
                 Reply::count(self.config.slowlog_len_max().min(entries.sum()))
             }
-            Purpose::Killed { old_form: false } | Purpose::Unblocked => Reply::count(counted),
-            Purpose::Killed { .. } if counted == 0 => {
+            Continuation::Killed { old_form: false } | Continuation::Unblocked => {
+                Reply::count(total)
+            }
+            Continuation::Killed { .. } if total == 0 => {
                 Reply::Error(Error::fixed("ERR No such client"))
             }
-            Purpose::Aborted if counted == 0 => {
+            Continuation::Aborted if total == 0 => {
                 Reply::Error(Error::fixed("ERR No shutdown in progress."))
             }
-            Purpose::Killed { .. } | Purpose::Aborted | Purpose::Done | Purpose::Watch => Reply::Ok,
-            Purpose::Shutdown { .. } => Reply::Error(SHUTDOWN_FAILED),
-            Purpose::Copies(awaited) => awaited.reply(),
-            Purpose::Status => match answers.first() {
-                Some(Answer::Status(status)) => Reply::Simple(status),
+            Continuation::Killed { .. }
+            | Continuation::Aborted
+            | Continuation::Done
+            | Continuation::Monitor => Reply::Ok,
+            Continuation::Shutdown { .. } => Reply::Error(SHUTDOWN_FAILED),
+            Continuation::Acks(wait) => wait.reply(),
+            Continuation::Status => match responses.first() {
+                Some(CoreResponse::Status(status)) => Reply::Simple(status),
                 _ => Reply::Null,
             },
-            Purpose::Cluster(query) => match answers.first() {
-                Some(Answer::Cluster(view, topology)) => {
-                    query.answer(view, topology, &self.stand, clock::now_ms())
+            Continuation::Cluster(query) => match responses.first() {
+                Some(CoreResponse::Cluster(view, topology)) => {
+                    query.reply(view, topology, &self.status, clock::now_ms())
                 }
                 _ => Reply::Null,
             },
-            Purpose::ReplicaRole => self.role(answers).unwrap_or(Reply::Null),
-            Purpose::Sentinel(query) => match answers.first() {
-                Some(Answer::Cluster(view, _)) => {
-                    query.answer(view, self.config.sentinel_master_name())
+            Continuation::ReplicaRole => self.role(responses).unwrap_or(Reply::Null),
+            Continuation::Sentinel(query) => match responses.first() {
+                Some(CoreResponse::Cluster(view, _)) => {
+                    query.reply(view, self.config.sentinel_master_name())
                 }
                 _ => Reply::Null,
             },
-            Purpose::Audience(query) => audience(answers).answer(query),
-            Purpose::SlotKeys => match answers.first() {
-                Some(Answer::Keys(keys)) => Reply::bulks(keys.clone()),
-                _ => Reply::count(counted),
+            Continuation::Subscriptions(query) => merge_subscriptions(responses).to_reply(query),
+            Continuation::SlotKeys => match responses.first() {
+                Some(CoreResponse::Keys(keys)) => Reply::bulks(keys.clone()),
+                _ => Reply::count(total),
             },
-            Purpose::LastSave => {
-                let saved_ms = self.snapshot(answers).persistence.checkpoint_last_ms;
-                Reply::Int((saved_ms.max(self.startup.began_ms) / 1000) as i64)
+            Continuation::LastSave => {
+                let saved_ms = self.snapshot(responses).persistence.checkpoint_last_ms;
+                Reply::Int((saved_ms.max(self.startup.started_ms) / 1000) as i64)
             }
             // What has an end of its own does not come here.
             _ => Reply::Null,
@@ -171,54 +189,55 @@ impl Engine {
     }
 
     /// `ROLE`, from the Raft core's report.
-    fn role(&self, answers: &[Answer]) -> Option<Reply<'static>> {
-        let Some(Answer::Report(report)) = answers.first() else {
+    fn role(&self, responses: &[CoreResponse]) -> Option<Reply<'static>> {
+        let Some(CoreResponse::Report(report)) = responses.first() else {
             return None;
         };
         let (view, _) = report.raft.as_deref()?;
         Some(match self.catalog.source() {
-            Some(source) if source.is_followed() && view.is_leader() => {
-                replica_role(source, report.following.as_ref())
+            Some(source) if source.is_active() && view.is_leader() => {
+                replica_role(source, report.source_link.as_ref())
             }
-            _ => ClusterQuery::Role.answer(view, &report.topology, &self.stand, clock::now_ms()),
+            _ => ClusterQuery::Role.reply(view, &report.topology, &self.status, clock::now_ms()),
         })
     }
 
     /// Adds the source to the fields of `INFO replication`, which begin with the role.
-    fn put_source(&self, fields: &mut Fields, is_leader: bool, report: Option<&FollowReport>) {
+    fn put_source(&self, fields: &mut Fields, is_leader: bool, report: Option<&SourceLinkStatus>) {
         let Some(source) = self.catalog.source() else {
             return;
         };
         let now_ms = clock::now_ms();
-        if is_leader && source.is_followed() {
+        if is_leader && source.is_active() {
             fields.splice(..1, replica_fields(source, report, now_ms));
         }
         fields.extend(source_fields(source, report, now_ms));
     }
 
     /// Puts the cores' reports together.
-    fn snapshot(&self, answers: &[Answer]) -> Snapshot {
+    fn snapshot(&self, responses: &[CoreResponse]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
-        let (mut listened, mut tracked) = (Listened::default(), Tracked::default());
+        let (mut subscriptions, mut tracked) =
+            (SubscriptionStats::default(), TrackingStats::default());
         let mut used_bytes = self.memory.bytes();
-        let mut held = Held::default();
+        let mut eventual = ReplicaStats::default();
         let mut watched_keys = std::collections::HashSet::new();
-        for report in each!(Report in answers) {
+        for report in each!(Report in responses) {
             all.merge(&report.metrics);
             commands_per_second += report.commands_per_second;
-            listened.merge(&report.listening);
+            subscriptions.merge(&report.subscriptions);
             tracked.merge(&report.tracked);
             snapshot.clients.connected += report.clients;
             snapshot.clients.blocked += report.blocked;
-            snapshot.clients.keys_awaited += report.keys_awaited;
-            snapshot.clients.timeouts += report.timeouts;
+            snapshot.clients.blocking_keys += report.blocking_keys;
+            snapshot.clients.timeouts += report.clients_with_timeout;
             snapshot.clients.watching += report.watching;
             watched_keys.extend(report.watched_keys.iter().copied());
             let clients = &mut snapshot.clients;
             clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
             clients.output_bytes_max = clients.output_bytes_max.max(report.output_bytes_max);
-            held.add(report.eventual);
+            eventual.add(report.eventual);
             let fields = report.eventual_fields.iter().cloned();
             snapshot.eventual.extend(fields);
             snapshot.memory.dataset_bytes += report.dataset_bytes;
@@ -229,26 +248,28 @@ impl Engine {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
                 put_replicas(&mut snapshot.replication, &report.replicas);
-                let following = report.following.as_ref();
-                self.put_source(&mut snapshot.replication, view.is_leader(), following);
-                snapshot.raft = raft_fields(view, &self.stand);
+                let source_link = report.source_link.as_ref();
+                self.put_source(&mut snapshot.replication, view.is_leader(), source_link);
+                snapshot.raft = raft_fields(view, &self.status);
                 snapshot.cluster = report.topology.fields(view);
-                snapshot.cluster.extend(self.out.partition.usage.fields());
+                snapshot
+                    .cluster
+                    .extend(self.outbox.partition.usage.fields());
                 snapshot.persistence = persistence.clone();
-                snapshot.memory.limit_counting = view.memory_limit;
+                snapshot.memory.effective_limit = view.memory_limit;
                 snapshot.has_quorum = view.has_quorum;
-                snapshot.trips.clone_from(&report.trips);
+                snapshot.round_trips.clone_from(&report.round_trips);
             }
         }
-        if self.eventual.is_on() {
-            snapshot.eventual.splice(..0, held.fields());
+        if self.eventual.is_enabled() {
+            snapshot.eventual.splice(..0, eventual.fields());
         }
         snapshot.clients.clients_max = self.config.clients_max();
         snapshot.clients.watched_keys = watched_keys.len();
-        snapshot.clients.listening = listened.clients;
+        snapshot.clients.subscribed = subscriptions.clients;
         snapshot.clients.tracking = tracked.clients;
         snapshot.stats.tracked = [tracked.keys, tracked.items, tracked.prefixes.len()];
-        snapshot.stats.listened = listened.names.map(|names| names.len());
+        snapshot.stats.subscribed = subscriptions.names.map(|names| names.len());
         snapshot.stats.commands_per_second = commands_per_second;
         snapshot.server = self.server_info();
         snapshot.cpu = cpu();
@@ -284,15 +305,15 @@ impl Engine {
         ServerInfo {
             run_id: format!(
                 "{:040x}",
-                u128::from(self.startup.began_ms) << 32 | u128::from(std::process::id())
+                u128::from(self.startup.started_ms) << 32 | u128::from(std::process::id())
             ),
             process_id: std::process::id(),
             port: self.config.client_port(),
             bind: self.config.bind().join(","),
-            redirects: self.barrier.redirects(),
+            redirects: self.admission.redirects(),
             is_partitioned: self.catalog.is_partitioned(),
             now_us: clock::now_us(),
-            started_ms: self.startup.began_ms,
+            started_ms: self.startup.started_ms,
             executable: std::env::current_exe()
                 .map(|path| path.display().to_string())
                 .unwrap_or_default(),
@@ -316,9 +337,9 @@ impl Engine {
 }
 
 /// Who is listened to on all cores, and on the nodes that answered.
-fn audience(answers: &[Answer]) -> Audience {
-    let mut all = Audience::default();
-    each!(Audience in answers).for_each(|audience| all.merge(audience));
+fn merge_subscriptions(responses: &[CoreResponse]) -> ChannelCounts {
+    let mut all = ChannelCounts::default();
+    each!(Subscriptions in responses).for_each(|part| all.merge(part));
     all
 }
 
@@ -333,20 +354,20 @@ fn latency_histogram(
 }
 
 /// What the cores counted, together.
-fn counted(answers: &[Answer]) -> usize {
-    let counts = each!(Count in answers);
+fn sum_counts(responses: &[CoreResponse]) -> usize {
+    let counts = each!(Count in responses);
     counts.sum()
 }
 
 /// Events of the latency monitor that any core had.
-fn events_of(answers: &[Answer]) -> HashSet<&'static str> {
-    let events = each!(Events in answers).flatten();
+fn events_of(responses: &[CoreResponse]) -> HashSet<&'static str> {
+    let events = each!(Events in responses).flatten();
     events.copied().collect()
 }
 
 /// The newest entries of all cores' slow logs, as `SLOWLOG GET` shows them.
-fn slow_entries(answers: &[Answer], count: usize) -> Reply<'static> {
-    let mut entries: Vec<_> = each!(Slow in answers).flatten().collect();
+fn slow_entries(responses: &[CoreResponse], count: usize) -> Reply<'static> {
+    let mut entries: Vec<_> = each!(Slow in responses).flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     Reply::Array(
         entries
@@ -398,14 +419,14 @@ fn add_keyspace(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
 fn fill_memory(memory: &mut MemoryInfo, peak_bytes: u64) {
     memory.rss_bytes = rt::memory::resident_bytes();
     memory.used_bytes_peak = peak_bytes;
-    memory.system_bytes = rt::memory::there_is();
+    memory.system_bytes = rt::memory::total_bytes();
 }
 
 /// The first error that a core answered.
-fn failure(answers: &[Answer]) -> Option<Error> {
-    answers.iter().find_map(|answer| match answer {
-        Answer::Done(Err(why)) => Some(Error::new(format!("ERR {why}"))),
-        Answer::Refused(error) => Some(error.clone()),
+fn failure(responses: &[CoreResponse]) -> Option<Error> {
+    responses.iter().find_map(|response| match response {
+        CoreResponse::Done(Err(reason)) => Some(Error::new(format!("ERR {reason}"))),
+        CoreResponse::Refused(error) => Some(error.clone()),
         _ => None,
     })
 }

@@ -3,12 +3,12 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
 
-use crate::client::{Client, Flow, Request, answer};
-use crate::command::{DIGEST, LOOK, VALUE_DIGESTS, by_id};
+use crate::client::{Client, Flow, Request, reply_now};
+use crate::command::{DEBUG_OBJECT, DIGEST, VALUE_DIGESTS, by_id};
 use crate::config::parse_memory;
 use crate::glob::Pattern;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 use crate::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 
 const HELP: &[&str] = &[
@@ -58,7 +58,7 @@ fn is_local(client: &Client) -> bool {
 /// `DEBUG ..`
 pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if !engine.config.allows_debug(is_local(client)) {
-        return answer(client, Err(DISABLED));
+        return reply_now(client, Err(DISABLED));
     }
     let args = request.args;
     let word = args.at(1).unwrap_or_default().to_ascii_lowercase();
@@ -72,40 +72,45 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
         }
         (b"digest", 2) => {
             let spans = [Span { start: 0, end: 0 }];
-            return pass_on(engine, client, request, DIGEST, Args::new(b"", &spans));
+            return run_internal(engine, client, request, DIGEST, Args::new(b"", &spans));
         }
-        (b"object", 3) => return pass_on(engine, client, request, LOOK, args.skip(1)),
+        (b"object", 3) => return run_internal(engine, client, request, DEBUG_OBJECT, args.skip(1)),
         (b"digest-value", 3..) => {
-            return pass_on(engine, client, request, VALUE_DIGESTS, args.skip(1));
+            return run_internal(engine, client, request, VALUE_DIGESTS, args.skip(1));
         }
         (b"set-active-expire", 3) => {
-            let question = Question::RemoveExpired(args.get(2) != b"0");
-            return engine.ask(client, request.id, question, Purpose::Done);
+            let query = CoreRequest::SetActiveExpire(args.get(2) != b"0");
+            return engine.query_all_cores(client, request.id, query, Continuation::Done);
         }
         (b"reload", 2) => {
-            return engine.ask(client, request.id, Question::Reload, Purpose::Done);
+            return engine.query_all_cores(
+                client,
+                request.id,
+                CoreRequest::Reload,
+                Continuation::Done,
+            );
         }
         (b"change-repl-id", 2) => {
-            let drawn = RandomState::new().build_hasher().finish();
-            let question = Question::ChangeReplicationId(drawn);
-            return engine.ask_raft(client, request.id, question, Purpose::Done);
+            let random_id = RandomState::new().build_hasher().finish();
+            let query = CoreRequest::ChangeReplicationId(random_id);
+            return engine.query_raft_core(client, request.id, query, Continuation::Done);
         }
         (b"jmap", 2) => Ok(Reply::Verbatim(super::diagnose::NO_ALLOCATOR_STATS.into())),
         (b"stringmatch-len", 4) => matches(args.get(2), args.get(3)),
         (b"quicklist-packed-threshold", 3) => packed_threshold(args.get(2)),
         (b"protocol", 3) => sample(args.get(2), client.session.protocol),
         #[cfg(debug_assertions)]
-        (b"spoil", 3) => spoil(engine, client, args.get(2)),
+        (b"spoil", 3) => corrupt_key(engine, client, args.get(2)),
         _ => Err(Error::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try DEBUG HELP.",
             args.at(1).unwrap_or_default().escape_ascii()
         ))),
     };
-    answer(client, outcome)
+    reply_now(client, outcome)
 }
 
 /// Has a command answer that clients cannot name.
-fn pass_on(
+fn run_internal(
     engine: &mut Engine,
     client: &mut Client,
     request: Request<'_>,
@@ -122,7 +127,7 @@ fn pass_on(
             },
             None,
         ),
-        None => answer(client, Err(Error::SYNTAX)),
+        None => reply_now(client, Err(Error::SYNTAX)),
     }
 }
 
@@ -150,7 +155,7 @@ fn packed_threshold(size: &[u8]) -> Result<Reply<'static>, Error> {
 fn sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Error> {
     let numbers = || vec![Reply::Int(0), Reply::Int(1), Reply::Int(2)];
     let raw = |text: &'static str| Reply::Raw(text.as_bytes().into());
-    let is_newer = protocol == Protocol::Resp3;
+    let is_resp3 = protocol == Protocol::Resp3;
     Ok(match kind.to_ascii_lowercase().as_slice() {
         b"string" => Reply::bulk(b"Hello World"),
         b"integer" => Reply::Int(12345),
@@ -162,17 +167,17 @@ fn sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Error> {
             let pairs = (0..3).flat_map(|n| [Reply::Int(n), Reply::Bool(n == 1)]);
             Reply::Map(pairs.collect())
         }
-        b"attrib" if is_newer => raw(
+        b"attrib" if is_resp3 => raw(
             "|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n\
              $39\r\nSome real reply following the attribute\r\n",
         ),
         b"attrib" => Reply::bulk(b"Some real reply following the attribute"),
-        b"push" if is_newer => raw("$40\r\nSome real reply following the push reply\r\n\
+        b"push" if is_resp3 => raw("$40\r\nSome real reply following the push reply\r\n\
              >2\r\n$16\r\nserver-cpu-usage\r\n:42\r\n"),
         b"push" => {
             return Err(Error::fixed("ERR RESP2 is not supported by this command"));
         }
-        b"bignum" if is_newer => raw("(1234567999999999999999999999999999999\r\n"),
+        b"bignum" if is_resp3 => raw("(1234567999999999999999999999999999999\r\n"),
         b"bignum" => Reply::bulk(b"1234567999999999999999999999999999999"),
         b"verbatim" => Reply::Verbatim("This is a verbatim\nstring".into()),
         b"true" => Reply::Bool(true),
@@ -188,10 +193,10 @@ fn sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Error> {
 
 /// For tests of digests: this node alone comes to hold something else.
 #[cfg(debug_assertions)]
-fn spoil(engine: &mut Engine, client: &Client, key: &[u8]) -> Result<Reply<'static>, Error> {
+fn corrupt_key(engine: &mut Engine, client: &Client, key: &[u8]) -> Result<Reply<'static>, Error> {
     let shard = engine.shard.as_mut();
     let shard = shard.ok_or(Error::fixed("ERR this core has no shard"))?;
     let mut context = shard.context(client.session.db as usize, 0, false);
-    context.gate().set_string(key, b"spoilt");
+    context.write_handle().set_string(key, b"spoilt");
     Ok(Reply::Ok)
 }

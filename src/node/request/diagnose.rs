@@ -1,18 +1,18 @@
 //! LATENCY, MEMORY and SLOWLOG: what is asked of the cores for them.
 
-use crate::client::{Client, Flow, Request, answer};
+use crate::client::{Client, Flow, Request, reply_now};
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 use crate::resp::{Args, Error, Reply, parse_int};
 
-use super::functions::Functions;
+use super::handlers::SessionHandlers;
 
 /// Makes a reply of what all cores measure.
 macro_rules! report {
     (|$args:pat_param| $purpose:expr) => {
         |engine, client, request| {
             let $args = request.args;
-            engine.ask(client, request.id, Question::Report, $purpose)
+            engine.query_all_cores(client, request.id, CoreRequest::Report, $purpose)
         }
     };
 }
@@ -20,39 +20,51 @@ macro_rules! report {
 /// What Redis says without jemalloc.
 pub(super) const NO_ALLOCATOR_STATS: &str = "Stats not supported for the current allocator";
 
-pub(super) const FUNCTIONS: Functions = &[
-    ("memory|stats", report!(|_| Purpose::MemoryStats)),
-    ("memory|doctor", report!(|_| Purpose::MemoryDoctor)),
+pub(super) const FUNCTIONS: SessionHandlers = &[
+    ("memory|stats", report!(|_| Continuation::MemoryStats)),
+    ("memory|doctor", report!(|_| Continuation::MemoryDoctor)),
     // The allocator gives back what is free by itself, within some 10 ms.
-    ("memory|purge", |_, client, _| answer(client, Ok(Reply::Ok))),
-    ("memory|malloc-stats", |_, client, _| {
-        answer(client, Ok(Reply::Verbatim(NO_ALLOCATOR_STATS.into())))
+    ("memory|purge", |_, client, _| {
+        reply_now(client, Ok(Reply::Ok))
     }),
-    ("latency|doctor", report!(|_| Purpose::LatencyDoctor)),
-    ("latency|stages", report!(|_| Purpose::LatencyStages)),
+    ("memory|malloc-stats", |_, client, _| {
+        reply_now(client, Ok(Reply::Verbatim(NO_ALLOCATOR_STATS.into())))
+    }),
+    ("latency|doctor", report!(|_| Continuation::LatencyDoctor)),
+    ("latency|stages", report!(|_| Continuation::LatencyStages)),
     (
         "latency|histogram",
-        report!(|args| Purpose::LatencyHistogram(names(args))),
+        report!(|args| Continuation::LatencyHistogram(names(args))),
     ),
-    ("latency|latest", report!(|_| Purpose::LatencyLatest)),
+    ("latency|latest", report!(|_| Continuation::LatencyLatest)),
     (
         "latency|history",
-        report!(|args| Purpose::LatencyHistory(args.get(2).to_vec())),
+        report!(|args| Continuation::LatencyHistory(args.get(2).to_vec())),
     ),
     (
         "latency|graph",
-        report!(|args| Purpose::LatencyGraph(args.get(2).to_vec())),
+        report!(|args| Continuation::LatencyGraph(args.get(2).to_vec())),
     ),
     ("latency|reset", |engine, client, request| {
-        let question = Question::ResetLatencies(names(request.args));
-        engine.ask(client, request.id, question, Purpose::LatencyReset)
+        let query = CoreRequest::ResetLatencies(names(request.args));
+        engine.query_all_cores(client, request.id, query, Continuation::LatencyReset)
     }),
     ("slowlog|get", slow_entries),
     ("slowlog|len", |engine, client, request| {
-        engine.ask(client, request.id, Question::SlowLog, Purpose::SlowCount)
+        engine.query_all_cores(
+            client,
+            request.id,
+            CoreRequest::SlowLog,
+            Continuation::SlowCount,
+        )
     }),
     ("slowlog|reset", |engine, client, request| {
-        engine.ask(client, request.id, Question::ResetSlowLog, Purpose::Done)
+        engine.query_all_cores(
+            client,
+            request.id,
+            CoreRequest::ResetSlowLog,
+            Continuation::Done,
+        )
     }),
 ];
 
@@ -71,6 +83,6 @@ fn slow_entries(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
         let text = "ERR count should be greater than or equal to -1";
         return engine.refuse(client, Error::fixed(text));
     };
-    let purpose = Purpose::SlowEntries(count);
-    engine.ask(client, request.id, Question::SlowLog, purpose)
+    let continuation = Continuation::SlowEntries(count);
+    engine.query_all_cores(client, request.id, CoreRequest::SlowLog, continuation)
 }

@@ -2,22 +2,22 @@
 
 use crate::client::{Client, Flow, Request};
 use crate::command::{
-    Flags, Group, Keys, Reach, Route, Spec, is_following, is_of_no_database, mutation, resolve,
-    runs_script,
+    Flags, Group, KeyScope, Keys, Route, Spec, is_db_independent, is_replicaof_command, mutation,
+    resolve, runs_script,
 };
 use crate::config::Durability;
 use crate::keyspace::Hash64;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question, each};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
 use crate::resp::{Args, Error, Protocol};
 use crate::session::Role;
 use crate::shard::Shard;
 use crate::slot::{shard_of, slot_of};
-use crate::tracking::end_exception;
+use crate::tracking::clear_caching_override;
 
-use super::functions::{before_exec, function};
+use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;
-use super::monitor::is_done_at_once;
+use super::monitor::is_immediate_in_multi;
 
 /// A request whose command was found, or what is wrong with it.
 pub struct Resolved {
@@ -28,7 +28,7 @@ pub struct Resolved {
 
 impl Resolved {
     /// A command of this program's own, which has no name.
-    pub fn of(spec: &'static Spec) -> Resolved {
+    pub fn internal(spec: &'static Spec) -> Resolved {
         Resolved {
             spec: Ok(spec),
             hash: None,
@@ -49,12 +49,12 @@ impl Engine {
     #[inline]
     pub fn resolve(&self, client: &Client, args: Args<'_>) -> Resolved {
         let spec = resolve(args);
-        let is_own = |shard: &Shard| {
+        let is_local = |shard: &Shard| {
             shard.shards() == 1 || shard_of(slot_of(args.get(1)), shard.shards()) == shard.id()
         };
         let hash = match (&spec, &self.shard) {
             (Ok(spec), Some(shard))
-                if spec.route == Route::Read && spec.is_single_key() && is_own(shard) =>
+                if spec.route == Route::Read && spec.is_single_key() && is_local(shard) =>
             {
                 let db = shard.keyspace().db(client.session.db as usize);
                 Some(db.prefetch_bucket(args.get(1)))
@@ -84,45 +84,45 @@ impl Engine {
         resolved: &Resolved,
         args: Args<'_>,
     ) -> Flow {
-        let flow = match self.out.monitors.are_there {
-            false => self.take_request(client, id, resolved, args),
-            true => self.take_and_show(client, id, resolved, args),
+        let flow = match self.outbox.monitors.is_active {
+            false => self.handle_request(client, id, resolved, args),
+            true => self.handle_monitored(client, id, resolved, args),
         };
-        if client.has_census() && flow != Flow::Wait {
-            client.census = None;
+        if client.has_subscriber_counts() && flow != Flow::Wait {
+            client.subscriber_counts = None;
         }
         flow
     }
 
     #[cold]
-    fn take_and_show(
+    fn handle_monitored(
         &mut self,
         client: &mut Client,
         id: u64,
         resolved: &Resolved,
         args: Args<'_>,
     ) -> Flow {
-        let shown = resolved.spec.as_ref().ok().filter(|spec| {
-            let is_queued = client.session.transaction.is_some() && !is_done_at_once(spec);
+        let monitored = resolved.spec.as_ref().ok().filter(|spec| {
+            let is_queued = client.session.transaction.is_some() && !is_immediate_in_multi(spec);
             !is_queued && refused_by_role(client, spec).is_none()
         });
-        let before = self.out.monitors.ends();
-        let flow = self.take_request(client, id, resolved, args);
-        if let Some(spec) = shown
+        let before = self.outbox.monitors.end_offsets();
+        let flow = self.handle_request(client, id, resolved, args);
+        if let Some(spec) = monitored
             && flow != Flow::Wait
         {
-            let after = self.out.monitors.ends();
-            monitor::show(self, client, spec, args);
+            let after = self.outbox.monitors.end_offsets();
+            monitor::feed(self, client, spec, args);
             if runs_script(spec) {
                 // It may have run at once, and its calls are to follow it.
-                self.out.monitors.move_last_line(&after, &before);
+                self.outbox.monitors.move_last_line(&after, &before);
             }
         }
         flow
     }
 
     #[inline]
-    fn take_request(
+    fn handle_request(
         &mut self,
         client: &mut Client,
         id: u64,
@@ -132,27 +132,27 @@ impl Engine {
         let spec = match self.admit(client, &resolved.spec, args) {
             Ok(spec) => spec,
             Err(flow) => {
-                end_exception(client, None, flow);
+                clear_caching_override(client, None, flow);
                 return flow;
             }
         };
         client.session.last_command = spec.name;
         let request = Request { id, spec, args };
         if client.session.is_plain() {
-            return self.carry_out(client, request);
+            return self.queue_or_route(client, request);
         }
         if let Some(error) = refused_by_role(client, spec) {
             return self.refuse(client, error);
         }
-        let flow = self.carry_out(client, request);
-        end_exception(client, Some(spec), flow);
+        let flow = self.queue_or_route(client, request);
+        clear_caching_override(client, Some(spec), flow);
         flow
     }
 
     #[inline]
-    fn carry_out(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    fn queue_or_route(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         if client.session.transaction.is_some() {
-            return match before_exec(request.spec) {
+            return match handler_in_multi(request.spec) {
                 Some(function) => function(self, client, request),
                 None => self.queue(client, request),
             };
@@ -171,16 +171,16 @@ impl Engine {
         if self.eventual.has(client.session.db) && is_eventual(spec) {
             return self.run_eventual(client, request);
         }
-        let is_plain = spec.is_single_key() && self.out.partition.moves == 0;
+        let is_plain = spec.is_single_key() && self.outbox.partition.slot_changes == 0;
         if is_plain || spec.route == Route::Session {
-            return self.route_here(client, request, durability);
+            return self.route_local(client, request, durability);
         }
-        self.route_placed(client, request, durability)
+        self.route_by_placement(client, request, durability)
     }
 
     /// Carries out a request in this node's group.
     #[inline]
-    pub(super) fn route_here(
+    pub(super) fn route_local(
         &mut self,
         client: &mut Client,
         request: Request<'_>,
@@ -188,7 +188,7 @@ impl Engine {
     ) -> Flow {
         let Request { spec, args, .. } = request;
         if !matches!(spec.route, Route::Write | Route::WriteAll(_)) {
-            self.free_ms = self.now_ms;
+            self.last_unblocked_ms = self.now_ms;
         }
         match spec.route {
             Route::Read | Route::Write if spec.blocks(args) => {
@@ -199,19 +199,20 @@ impl Engine {
             Route::ReadAll(_) => self.read_all(client, request),
             Route::WriteAll(_) => {
                 let flow = self.write(client, request, durability);
-                if flow != Flow::Wait && self.eventual.is_on() && spec.name == "flushall" {
+                if flow != Flow::Wait && self.eventual.is_enabled() && spec.name == "flushall" {
                     self.eventual().flush_all();
                 }
                 flow
             }
             Route::Session => {
                 // EXEC only hands over what is queued.
-                let is_quick = self.out.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
+                let is_quick =
+                    self.outbox.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
                 let timing = self.metrics.time(is_quick);
-                let flow = function(spec)(self, client, request);
+                let flow = session_handler(spec)(self, client, request);
                 if flow != Flow::Wait {
-                    let us = self.metrics.ran(spec.id, timing, None);
-                    self.look_at_own_time(client, request, us);
+                    let elapsed_us = self.metrics.record_call(spec.id, timing, None);
+                    self.log_session_if_slow(client, request, elapsed_us);
                 }
                 flow
             }
@@ -230,34 +231,41 @@ impl Engine {
 
     /// Keeps a command that ran here in the slow log where it took so long.
     #[inline]
-    pub(super) fn look_at_time(
+    pub(super) fn log_if_slow(
         &mut self,
         client: &Client,
         spec: &Spec,
         args: Args<'_>,
-        us: Option<u64>,
+        elapsed_us: Option<u64>,
     ) {
-        if let Some(us) = us
-            && us >= self.out.slow_us_min
+        if let Some(elapsed_us) = elapsed_us
+            && elapsed_us >= self.outbox.slow_us_min
         {
             let session = Some(&client.session);
-            self.out
-                .note_slow(&mut self.metrics, spec, args, us, session);
+            self.outbox
+                .record_slow(&mut self.metrics, spec, args, elapsed_us, session);
         }
     }
 
-    /// As [`Engine::look_at_time`], for a command that the node answers itself.
+    /// As [`Engine::log_if_slow`], for a command that the node answers itself.
     #[inline]
-    fn look_at_own_time(&mut self, client: &Client, request: Request<'_>, us: Option<u64>) {
+    fn log_session_if_slow(
+        &mut self,
+        client: &Client,
+        request: Request<'_>,
+        elapsed_us: Option<u64>,
+    ) {
         let Request { id, spec, args } = request;
-        match us {
+        match elapsed_us {
             // Its entry comes after the question that it has asked this core.
-            Some(us) if us >= self.out.slow_us_min && spec.name.starts_with("slowlog") => {
+            Some(elapsed_us)
+                if elapsed_us >= self.outbox.slow_us_min && spec.name.starts_with("slowlog") =>
+            {
                 let client = (self.core, id);
-                self.out
-                    .note_slow_of(&mut self.metrics, (spec, args), us, client);
+                self.outbox
+                    .record_slow_for(&mut self.metrics, (spec, args), elapsed_us, client);
             }
-            _ => self.look_at_time(client, spec, args, us),
+            _ => self.log_if_slow(client, spec, args, elapsed_us),
         }
     }
 
@@ -276,7 +284,7 @@ impl Engine {
         if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
             return Target::Many;
         }
-        if is_following(spec) {
+        if is_replicaof_command(spec) {
             return Target::Many;
         }
         if matches!(spec.keys, Keys::None) {
@@ -288,7 +296,7 @@ impl Engine {
         }
         let mut target: Option<(u16, usize)> = None;
         let mut many = false;
-        let reach = crate::command::each_place(&self.catalog, spec, 0, args, &mut |_, key| {
+        let scope = crate::command::each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
             if many {
                 return;
             }
@@ -302,7 +310,7 @@ impl Engine {
             }
         });
         match target {
-            Some((slot, shard)) if !many && reach < Reach::All => Target::One(slot, shard),
+            Some((slot, shard)) if !many && scope < KeyScope::All => Target::One(slot, shard),
             // No key at all: the handler will say what is wrong.
             None => Target::One(0, 0),
             Some(_) => Target::Many,
@@ -310,45 +318,45 @@ impl Engine {
     }
 
     /// Asks every core. The reply takes its place among the client's.
-    pub(super) fn ask(
+    pub(super) fn query_all_cores(
         &mut self,
         client: &mut Client,
         id: u64,
-        question: Question,
-        purpose: Purpose,
+        request: CoreRequest,
+        continuation: Continuation,
     ) -> Flow {
-        let (to, questions) = (
+        let (to, requests) = (
             (id, client.await_remote()),
-            each(0..self.layout.cores, question),
+            to_each_core(0..self.layout.cores, request),
         );
-        self.gathers
-            .scatter(&mut self.out.mail, to, purpose, questions);
+        self.scatter_gather
+            .scatter(&mut self.outbox.mail, to, continuation, requests);
         Flow::Continue
     }
 
     /// Asks the Raft core.
-    pub(super) fn ask_raft(
+    pub(super) fn query_raft_core(
         &mut self,
         client: &mut Client,
         id: u64,
-        question: Question,
-        purpose: Purpose,
+        request: CoreRequest,
+        continuation: Continuation,
     ) -> Flow {
-        self.ask_core(client, id, self.layout.raft_core, question, purpose)
+        self.query_core(client, id, self.layout.raft_core, request, continuation)
     }
 
     /// Asks one core.
-    pub(super) fn ask_core(
+    pub(super) fn query_core(
         &mut self,
         client: &mut Client,
         id: u64,
         core: usize,
-        question: Question,
-        purpose: Purpose,
+        request: CoreRequest,
+        continuation: Continuation,
     ) -> Flow {
         let to = (id, client.await_remote());
-        self.gathers
-            .scatter(&mut self.out.mail, to, purpose, [(core, question)]);
+        self.scatter_gather
+            .scatter(&mut self.outbox.mail, to, continuation, [(core, request)]);
         Flow::Continue
     }
 }
@@ -356,7 +364,7 @@ impl Engine {
 /// Whether a command is carried out by the replica where its database is eventual.
 #[inline]
 pub(super) fn is_eventual(spec: &Spec) -> bool {
-    spec.route != Route::Session && !is_of_no_database(spec)
+    spec.route != Route::Session && !is_db_independent(spec)
 }
 
 /// Why a connection may not send a command that it may once it does not listen, or watch, any more.
@@ -366,16 +374,16 @@ fn refused_by_role(client: &Client, spec: &Spec) -> Option<Error> {
         // It became a listener in its own transaction, whose EXEC comes again for the rest.
         return None;
     }
-    let is_about_listening = spec.name.ends_with("subscribe");
-    let is_about_connection = matches!(spec.name, "ping" | "quit" | "reset");
+    let is_subscription = spec.name.ends_with("subscribe");
+    let is_connection_command = matches!(spec.name, "ping" | "quit" | "reset");
     match client.session.role {
-        Role::Listener if client.session.protocol == Protocol::Resp2 => {
+        Role::Subscriber if client.session.protocol == Protocol::Resp2 => {
             let text = format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
                  are allowed in this context",
                 spec.name
             );
-            (!is_about_listening && !is_about_connection).then(|| Error::new(text))
+            (!is_subscription && !is_connection_command).then(|| Error::new(text))
         }
         Role::Monitor if spec.route != Route::Session || spec.publishes() => {
             Some(Error::fixed("ERR Replica can't interact with the keyspace"))

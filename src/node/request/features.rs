@@ -1,19 +1,19 @@
 //! Connects requests to pub/sub, tracking, eventual databases and `PSYNC`. Each of those owns its state; what is here
 //! is what they need of the node: error accounting, the log, and scatter-gather.
 
-use crate::client::{Client, Flow, Request, answer};
-use crate::command::{brings_new, runs_script};
+use crate::client::{Client, Flow, Request, reply_now};
+use crate::command::{has_uncached_script, runs_script};
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question, each};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
 use crate::node::groups::usage::Use;
 use crate::psync::{self, Pipe, SyncRequest};
 use crate::pubsub::{Kind, Query, Scripts};
 use crate::resp::Reply;
-use crate::tracking::except_next;
+use crate::tracking::set_caching_override;
 
-use super::functions::{Function, Functions};
+use super::handlers::{SessionHandler, SessionHandlers};
 
-pub(super) const FUNCTIONS: Functions = &[
+pub(super) const FUNCTIONS: SessionHandlers = &[
     ("subscribe", |engine, client, request| {
         subscribe(engine, client, request, Kind::Channel)
     }),
@@ -25,18 +25,21 @@ pub(super) const FUNCTIONS: Functions = &[
     }),
     ("unsubscribe", |engine, client, request| {
         engine
-            .out
+            .outbox
             .pubsub
             .unsubscribe(client, request, Kind::Channel)
     }),
     ("punsubscribe", |engine, client, request| {
         engine
-            .out
+            .outbox
             .pubsub
             .unsubscribe(client, request, Kind::Pattern)
     }),
     ("sunsubscribe", |engine, client, request| {
-        engine.out.pubsub.unsubscribe(client, request, Kind::Shard)
+        engine
+            .outbox
+            .pubsub
+            .unsubscribe(client, request, Kind::Shard)
     }),
     ("publish", PUBLISH),
     ("spublish", PUBLISH),
@@ -47,31 +50,31 @@ pub(super) const FUNCTIONS: Functions = &[
     ("pubsub|numpat", pubsub),
     ("client|tracking", tracking),
     ("client|caching", |_, client, request| {
-        let excepted = except_next(&mut client.session.tracking, request.args);
-        answer(client, excepted.map(|()| Reply::Ok))
+        let result = set_caching_override(&mut client.session.tracking, request.args);
+        reply_now(client, result.map(|()| Reply::Ok))
     }),
     ("client|getredir", |_, client, _| {
         let session = client.session.tracking.redirected_to();
-        answer(client, Ok(Reply::Int(session)))
+        reply_now(client, Ok(Reply::Int(session)))
     }),
     ("client|trackinginfo", |engine, client, request| {
-        let info = engine.out.tracking.info(client, request.id);
-        answer(client, Ok(info))
+        let info = engine.outbox.tracking.info(client, request.id);
+        reply_now(client, Ok(info))
     }),
     ("replconf", |engine, client, request| {
         let (replica, node) = (client.replica.as_ref(), (&*engine.catalog, engine.now_ms));
         let reply = psync::replconf(&mut client.session, replica, request.args, node);
-        reply.map_or(Flow::Continue, |reply| answer(client, reply))
+        reply.map_or(Flow::Continue, |reply| reply_now(client, reply))
     }),
     ("psync", sync),
     ("sync", sync),
 ];
 
-const PUBLISH: Function =
-    |engine, client, request| engine.out.pubsub.publish_request(client, request);
+const PUBLISH: SessionHandler =
+    |engine, client, request| engine.outbox.pubsub.publish_request(client, request);
 
 fn subscribe(engine: &mut Engine, client: &mut Client, request: Request<'_>, kind: Kind) -> Flow {
-    let flow = engine.out.pubsub.subscribe(client, request, kind);
+    let flow = engine.outbox.pubsub.subscribe(client, request, kind);
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
 
@@ -83,34 +86,37 @@ fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
     };
     let to = (request.id, client.await_remote());
     let peers = engine.has_other_nodes().then_some(engine.layout.raft_core);
-    let questions = audience(0..engine.layout.cores, peers, query.clone());
-    engine.gathers.scatter(
-        &mut engine.out.mail,
+    let requests = subscription_requests(0..engine.layout.cores, peers, query.clone());
+    engine.scatter_gather.scatter(
+        &mut engine.outbox.mail,
         to,
-        Purpose::Audience(query),
-        questions,
+        Continuation::Subscriptions(query),
+        requests,
     );
     Flow::Continue
 }
 
 /// `query` for `cores`, and through the core `peers` for the other nodes.
-fn audience(
+fn subscription_requests(
     cores: impl IntoIterator<Item = usize>,
     peers: Option<usize>,
     query: Query,
-) -> impl Iterator<Item = (usize, Question)> {
-    each(cores, Question::Audience(query.clone()))
-        .chain(each(peers, Question::PeersAudience(query)))
+) -> impl Iterator<Item = (usize, CoreRequest)> {
+    to_each_core(cores, CoreRequest::Subscriptions(query.clone()))
+        .chain(to_each_core(peers, CoreRequest::PeerSubscriptions(query)))
 }
 
 /// `CLIENT TRACKING ..`
 fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let out = &mut engine.out;
+    let out = &mut engine.outbox;
     let flow = out.tracking.configure(client, request, |session| {
-        let questions = each(0..engine.layout.cores, Question::Seek(session));
-        engine
-            .gathers
-            .scatter(&mut out.mail, (request.id, 0), Purpose::Seek, questions);
+        let requests = to_each_core(0..engine.layout.cores, CoreRequest::FindClient(session));
+        engine.scatter_gather.scatter(
+            &mut out.mail,
+            (request.id, 0),
+            Continuation::FindClient,
+            requests,
+        );
     });
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
@@ -131,13 +137,13 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
             // As from `redis-cli --rdb`. A replica is counted for as long as it is connected.
             if spec.name == "sync" {
                 engine
-                    .out
+                    .outbox
                     .partition
-                    .note_use(Use::PerGroup, spec.name, &client.session);
+                    .record_use(Use::PerGroup, spec.name, &client.session);
             }
-            engine.ask_raft(client, id, Question::Sync(sync), Purpose::Sync)
+            engine.query_raft_core(client, id, CoreRequest::Sync(sync), Continuation::Sync)
         }
-        Err(error) => answer(client, Err(error)),
+        Err(error) => reply_now(client, Err(error)),
     }
 }
 
@@ -146,39 +152,45 @@ impl Engine {
     #[inline(never)]
     pub(super) fn run_eventual(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
-        self.free_ms = self.now_ms;
+        self.last_unblocked_ms = self.now_ms;
         if let Some(error) = self.eventual.refusal(spec, args) {
             return self.refuse(client, error);
         }
-        if runs_script(spec) && brings_new(&self.catalog, spec, args) && self.has_quorum() {
-            self.keep_script(spec, args);
+        if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
+        {
+            self.cache_script(spec, args);
         }
         let flow = self.eventual().execute(client, request);
         flow.unwrap_or_else(|error| self.refuse(client, error))
     }
 
     /// Has the subscribers counted that `scripts` may publish to. False while the request has to wait for that.
-    pub(super) fn take_census(
+    pub(super) fn count_subscribers(
         &mut self,
         client: &mut Client,
         id: u64,
         scripts: Scripts<'_>,
     ) -> bool {
-        let (has_peers, out) = (self.has_other_nodes(), &mut self.out);
+        let (has_peers, out) = (self.has_other_nodes(), &mut self.outbox);
         let node = (&*self.catalog, has_peers);
         out.pubsub
-            .take_census(client, scripts, node, |query, cores| {
-                let questions = audience(cores, has_peers.then_some(self.layout.raft_core), query);
-                self.gathers
-                    .scatter(&mut out.mail, (id, 0), Purpose::Census, questions)
+            .collect_script_counts(client, scripts, node, |query, cores| {
+                let requests =
+                    subscription_requests(cores, has_peers.then_some(self.layout.raft_core), query);
+                self.scatter_gather.scatter(
+                    &mut out.mail,
+                    (id, 0),
+                    Continuation::SubscriberCounts,
+                    requests,
+                )
             })
     }
 
     /// Raft core: writes a checkpoint, and gives it as an RDB file for a scheduled backup.
-    pub fn back_up(&self, give: impl FnOnce(Result<Pipe, String>) + 'static) {
+    pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
         match &self.raft {
-            Some(raft) => psync::back_up(raft, &self.catalog, give),
-            None => give(Err("this is not the Raft core".into())),
+            Some(raft) => psync::back_up(raft, &self.catalog, on_done),
+            None => on_done(Err("this is not the Raft core".into())),
         }
     }
 }

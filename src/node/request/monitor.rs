@@ -7,17 +7,17 @@ use crate::client::{Client, Clients, Flow, Request};
 use crate::clock;
 use crate::command::{Flags, Spec, mutation, queued_command, runs_script};
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, Gather};
 use crate::resp::{Args, Error};
 use crate::session::{Role, Transaction};
 
-use super::functions::Functions;
+use super::handlers::SessionHandlers;
 use super::session::database;
 
-pub(super) const FUNCTIONS: Functions = &[("monitor", monitor)];
+pub(super) const FUNCTIONS: SessionHandlers = &[("monitor", monitor)];
 
 /// Whether a command is carried out between MULTI and EXEC, and not queued.
-pub(super) fn is_done_at_once(spec: &Spec) -> bool {
+pub(super) fn is_immediate_in_multi(spec: &Spec) -> bool {
     let names = ["discard", "exec", "multi", "quit", "reset", "watch"];
     names.contains(&spec.name)
 }
@@ -33,36 +33,36 @@ fn monitor(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Fl
         Role::Monitor => Flow::Continue,
         _ if !client.is_idle() => Flow::Wait,
         _ => {
-            client.is_followed = true;
+            client.needs_cleanup = true;
             client.session.role = Role::Monitor;
-            let question = Question::Watch(engine.core, true);
-            engine.ask(client, request.id, question, Purpose::Watch)
+            let query = CoreRequest::Monitor(engine.core, true);
+            engine.query_all_cores(client, request.id, query, Continuation::Monitor)
         }
     }
 }
 
 /// Every core knows that a client of this one watches.
-pub(super) fn begin_watch(engine: &mut Engine, gather: &Gather, clients: &mut impl Clients) {
-    if !matches!(gather.purpose, Purpose::Watch) {
+pub(super) fn activate(engine: &mut Engine, gather: &Gather, clients: &mut impl Clients) {
+    if !matches!(gather.continuation, Continuation::Monitor) {
         return;
     }
     let client = clients.client(gather.client);
     if client.is_some_and(|client| client.session.role == Role::Monitor) {
-        engine.out.monitors.own.push(gather.client);
+        engine.outbox.monitors.local.push(gather.client);
     } else {
         // It is gone, or was reset.
-        engine.out.end_monitor(gather.client);
+        engine.outbox.remove_monitor(gather.client);
     }
 }
 
 /// Shows a request that was taken.
-pub(super) fn show(engine: &mut Engine, client: &Client, spec: &Spec, args: Args<'_>) {
+pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args<'_>) {
     // Redis flags scripts to show them before they run.
     let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !runs_script(spec);
     if !spec.flags.has(Flags::ADMIN) && !is_skipped {
         let session = &client.session;
-        let monitors = &mut engine.out.monitors;
-        monitors.show(
+        let monitors = &mut engine.outbox.monitors;
+        monitors.record(
             clock::now_us(),
             session.db,
             &session.address,
@@ -73,7 +73,7 @@ pub(super) fn show(engine: &mut Engine, client: &Client, spec: &Spec, args: Args
 }
 
 /// Shows what is queued in a transaction that is about to be carried out.
-pub(super) fn show_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
+pub(super) fn feed_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
     let mut spans = Vec::new();
     for queued in &transaction.queued {
         let Some((spec, mut db, args)) = queued_command(queued, &mut spans) else {
@@ -85,7 +85,10 @@ pub(super) fn show_queued(engine: &mut Engine, client: &Client, transaction: &Tr
         if !spec.flags.has(Flags::ADMIN) {
             let name = mutation::typed_name(spec.name, args);
             let (now_us, address) = (clock::now_us(), &client.session.address);
-            engine.out.monitors.show(now_us, db, address, &name, args);
+            engine
+                .outbox
+                .monitors
+                .record(now_us, db, address, &name, args);
         }
     }
 }

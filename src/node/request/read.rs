@@ -6,11 +6,11 @@ use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
 use crate::config::Consistency;
 use crate::keyspace::Event;
 use crate::node::core::engine::Engine;
-use crate::node::raft_status::Authority;
+use crate::node::raft_status::RaftRole;
 use crate::pubsub::Scripts;
 use crate::resp::{Args, Protocol, Reply};
 use crate::shard::Caller;
-use crate::tracking::ClientAt;
+use crate::tracking::ClientRef;
 
 use super::dispatch::Target;
 
@@ -28,10 +28,10 @@ impl Engine {
     #[inline(never)]
     fn read_script(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.take_census(client, id, Scripts::One(spec, args)) {
+        if !self.count_subscribers(client, id, Scripts::One(spec, args)) {
             return Flow::Wait;
         }
-        let is_new = self.keep_script(spec, args);
+        let is_new = self.cache_script(spec, args);
         let flow = self.route_read(client, request);
         if is_new {
             // A pipelined `EVALSHA_RO` must not overtake the batch that stores the script.
@@ -46,12 +46,15 @@ impl Engine {
         let Target::One(slot, shard) = self.target(spec, args) else {
             return self.read_all(client, request);
         };
-        if client.has_ordered() || !self.reads_now(client) || self.is_heard(client, spec) {
+        if client.has_ordered()
+            || !self.can_read_locally(client)
+            || self.needs_shard_host(client, spec)
+        {
             return self.read_in_order(client, request, slot);
         }
         match &self.shard {
-            Some(own) if own.id() == shard && own.is_free() && !own.is_fenced() => {
-                self.read_here(client, request)
+            Some(local) if local.id() == shard && local.is_free() && !local.is_fenced() => {
+                self.read_local(client, request)
             }
             _ => self.read_remote(client, request, slot, shard),
         }
@@ -59,17 +62,17 @@ impl Engine {
 
     /// Runs a read on this core's shard, which is free.
     #[inline]
-    fn read_here(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    fn read_local(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
         let now_ms = self.leader_ms();
-        let Some(own) = &mut self.shard else {
+        let Some(local) = &mut self.shard else {
             return Flow::Continue;
         };
         let (db, protocol) = (client.session.db, client.session.protocol);
-        let mut context = own.context(db as usize, now_ms, protocol == Protocol::Resp3);
-        let timing = self.metrics.time(self.out.is_short(spec, args));
-        let asks_for_misses = self.out.pubsub.events().has(Event::Missed);
-        let absent = asks_for_misses.then(|| KeyMisses::before(spec, &context, args));
+        let mut context = local.context(db as usize, now_ms, protocol == Protocol::Resp3);
+        let timing = self.metrics.time(self.outbox.is_short(spec, args));
+        let notifies_misses = self.outbox.pubsub.events().has(Event::Missed);
+        let absent = notifies_misses.then(|| KeyMisses::before(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let error = outcome.as_ref().err().cloned();
         // To write a long reply is part of the command's time.
@@ -77,15 +80,15 @@ impl Engine {
         client.reply_with(outcome);
         if let Some(absent) = absent {
             let missed = absent.missed(&context);
-            self.out.pubsub.notify_misses(db, &missed);
+            self.outbox.pubsub.notify_misses(db, &missed);
         }
-        if client.session.tracking.remembers() {
-            let (out, by) = (&mut self.out, ClientAt::new(self.core, id));
-            out.tracking.note_read(by, spec, args, &mut out.mail);
+        if client.session.tracking.tracks_reads() {
+            let (out, reader) = (&mut self.outbox, ClientRef::new(self.core, id));
+            out.tracking.on_read(reader, spec, args, &mut out.mail);
         }
         let error = error.as_ref().map(|error| &*error.0);
-        let us = self.metrics.ran(spec.id, timing, error);
-        self.look_at_time(client, spec, args, us);
+        let elapsed_us = self.metrics.record_call(spec.id, timing, error);
+        self.log_if_slow(client, spec, args, elapsed_us);
         Flow::Continue
     }
 
@@ -99,25 +102,25 @@ impl Engine {
     ) -> Flow {
         let Request { id, spec, args } = request;
         let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
-        let own = self.shard.as_mut().filter(|_| core == self.core);
-        if own.as_ref().is_some_and(|own| !own.is_fenced()) {
+        let local = self.shard.as_mut().filter(|_| core == self.core);
+        if local.as_ref().is_some_and(|local| !local.is_fenced()) {
             // Lent keys come home by the log's order: so does the read.
             return self.read_in_order(client, request, slot);
         }
-        if !client.reads.has_room() {
+        if !client.reads.has_capacity() {
             return Flow::Wait;
         }
-        client.reads.begin();
+        client.reads.start();
         let seq = client.await_remote();
         let caller = client.caller(self.core, id, seq);
         let command = (spec.id, slot, client.session.db);
-        if let Some(own) = own {
+        if let Some(local) = local {
             let mut bytes = Vec::new();
             write_command(client, &self.catalog, &mut bytes, command, args);
-            own.fence_read(self.core, caller, bytes, now_ms);
+            local.fence_read(self.core, caller, bytes, now_ms);
             return Flow::Continue;
         }
-        let reads = &mut self.out.reads[core];
+        let reads = &mut self.outbox.reads[core];
         write_command(client, &self.catalog, &mut reads.commands, command, args);
         reads.callers.push(caller);
         Flow::Continue
@@ -125,13 +128,13 @@ impl Engine {
 
     /// Whether a read of this connection may run on what this node has now.
     #[inline]
-    pub(in crate::node) fn reads_now(&self, client: &Client) -> bool {
-        self.stand.standing.authority == Authority::Alone || self.is_fresh_enough(client)
+    pub(in crate::node) fn can_read_locally(&self, client: &Client) -> bool {
+        self.status.raft.role == RaftRole::Standalone || self.is_fresh_enough(client)
     }
 
     #[cold]
     fn is_fresh_enough(&self, client: &Client) -> bool {
-        let authority = self.stand.standing.authority;
+        let role = self.status.raft.role;
         match client
             .session
             .consistency
@@ -139,10 +142,10 @@ impl Engine {
         {
             Consistency::Stale => true,
             Consistency::Bounded(ms) => {
-                let fresh_ms = self.stand.fresh_ms;
-                fresh_ms > 0 && clock::steady_ms().saturating_sub(fresh_ms) <= u64::from(ms)
+                let fresh_ms = self.status.fresh_as_of_ms;
+                fresh_ms > 0 && clock::monotonic_ms().saturating_sub(fresh_ms) <= u64::from(ms)
             }
-            Consistency::Leader => matches!(authority, Authority::Leader { .. }),
+            Consistency::Leader => matches!(role, RaftRole::Leader { .. }),
             Consistency::Linearizable => false,
         }
     }
@@ -151,7 +154,7 @@ impl Engine {
     /// leader has told how new it must be.
     fn read_in_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_room() || !client.reads.has_room() {
+        if !self.has_capacity() || !client.reads.has_capacity() {
             return Flow::Wait;
         }
         self.push_read(client, id, spec.id, slot, args);
@@ -161,13 +164,13 @@ impl Engine {
     /// A read over several shards: it takes a position in the log's order.
     pub(super) fn read_all(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_room() || client.has_remote() || !client.reads.has_room() {
+        if !self.has_capacity() || client.has_remote() || !client.reads.has_capacity() {
             return Flow::Wait;
         }
-        let is_apart = self.layout.shards == 1 && !self.is_heard(client, spec);
-        let alone = is_apart && !client.has_ordered() && self.reads_now(client);
-        if alone && self.shard.as_ref().is_some_and(|own| own.is_free()) {
-            return self.read_here(client, request);
+        let may_run_locally = self.layout.shards == 1 && !self.needs_shard_host(client, spec);
+        let is_direct = may_run_locally && !client.has_ordered() && self.can_read_locally(client);
+        if is_direct && self.shard.as_ref().is_some_and(|local| local.is_free()) {
+            return self.read_local(client, request);
         }
         self.push_read(client, id, spec.id, mutation::MANY, args);
         Flow::Continue
@@ -183,22 +186,22 @@ impl Engine {
         slot: u16,
         args: Args<'_>,
     ) {
-        let behind = self.reads_behind(client);
-        client.reads.begin();
-        let seq = match behind {
+        let after_batch = self.reads_after_batch(client);
+        client.reads.start();
+        let seq = match after_batch {
             true => client.await_ordered(),
             false => client.await_at_once(),
         };
         let db = client.session.db;
         let caller = self.read_caller(client, id, seq);
-        self.writes.push_read(caller, behind, |reads| {
+        self.writes.push_read(caller, after_batch, |reads| {
             write_command(client, &self.catalog, reads, (command, slot, db), args);
         });
     }
 
     /// Whether a read of this connection runs behind the batch, and not at the present position.
-    pub(super) fn reads_behind(&self, client: &Client) -> bool {
-        client.has_batched() || !self.reads_now(client)
+    pub(super) fn reads_after_batch(&self, client: &Client) -> bool {
+        client.has_batched() || !self.can_read_locally(client)
     }
 
     /// Whom to answer place `seq` of a connection, for a read in the log's order.
@@ -212,12 +215,12 @@ impl Engine {
     /// Whether the shard is to hear what a command calls: it remembers what a script has read, whose rights bind
     /// it, shows it to those who watch, and has the census.
     #[inline]
-    fn is_heard(&self, client: &Client, spec: &Spec) -> bool {
+    fn needs_shard_host(&self, client: &Client, spec: &Spec) -> bool {
         let session = &client.session;
         spec.group == Group::Scripting
-            && (session.tracking.remembers()
-                || !session.login.is_free()
-                || self.out.watches_calls()
-                || client.has_census())
+            && (session.tracking.tracks_reads()
+                || !session.login.is_unrestricted()
+                || self.outbox.observes_script_calls()
+                || client.has_subscriber_counts())
     }
 }

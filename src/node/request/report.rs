@@ -13,13 +13,13 @@ use crate::keyspace::Database;
 use crate::limits::DATABASES;
 use crate::metrics::{KeyspaceInfo, PersistenceInfo};
 use crate::node::core::engine::{DefaultLevels, Engine};
-use crate::node::core::scatter_gather::{Answer, Filter, Question, Report};
+use crate::node::core::scatter_gather::{CoreRequest, CoreResponse, Filter, Report};
 use crate::node::core::slot_scan::SlotScan;
-use crate::pubsub::Audience;
+use crate::pubsub::ChannelCounts;
 use crate::resp::Error;
 use crate::rt;
 use crate::session::{Role, Session};
-use crate::shard::Ending;
+use crate::shard::UnblockReason;
 
 use super::{save, waiting};
 
@@ -27,22 +27,22 @@ impl Engine {
     /// Raft core: whether the node is catching up after its start, or has no catalog yet.
     pub fn is_loading(&self) -> bool {
         self.raft.as_ref().is_some_and(|raft| {
-            raft.condition.is_loading() || !(raft.is_alone() || self.catalog.has_begun())
+            raft.health.is_loading() || !(raft.is_standalone() || self.catalog.is_initialized())
         })
     }
 
     /// Answers a question of core `from`.
-    pub(in crate::node) fn answer(
+    pub(in crate::node) fn response(
         &mut self,
         from: usize,
-        number: u64,
-        question: Question,
+        request_id: u64,
+        question: CoreRequest,
         clients: &mut impl Clients,
     ) {
         let answer = match question {
-            Question::Report => Answer::Report(Box::new(self.report(clients))),
-            Question::BriefReport => Answer::Report(Box::new(self.brief_report(clients))),
-            Question::Clients(filter) => {
+            CoreRequest::Report => CoreResponse::Report(Box::new(self.report(clients))),
+            CoreRequest::BriefReport => CoreResponse::Report(Box::new(self.brief_report(clients))),
+            CoreRequest::Clients(filter) => {
                 let now_ms = self.now_ms;
                 let mut lines = Vec::new();
                 clients.each(&mut |view| {
@@ -50,9 +50,9 @@ impl Engine {
                         lines.push(view.line(now_ms));
                     }
                 });
-                Answer::Lines(lines)
+                CoreResponse::Lines(lines)
             }
-            Question::Kill(filter) => {
+            CoreRequest::Kill(filter) => {
                 let now_ms = self.now_ms;
                 let mut ids = Vec::new();
                 clients.each(&mut |view| {
@@ -63,124 +63,136 @@ impl Engine {
                 for id in &ids {
                     clients.kill(*id);
                     // Nothing is popped for it any more once this is answered.
-                    if let Some(wait) = clients.client(*id).and_then(|one| one.blocking.leave()) {
-                        self.end_wait_of(wait, Ending::Left, clients);
+                    if let Some(wait) = clients.client(*id).and_then(|one| one.blocking.cancel()) {
+                        self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
                     }
                 }
-                Answer::Count(ids.len())
+                CoreResponse::Count(ids.len())
             }
-            Question::Configure(pairs, names) => {
+            CoreRequest::Configure(pairs, names) => {
                 self.configure(&pairs);
                 clients.configure(&self.config, &names);
-                self.tell_stand();
-                Answer::Done(Ok(()))
+                self.broadcast_status();
+                CoreResponse::Done(Ok(()))
             }
-            Question::Barrier => Answer::Done(Ok(())),
-            Question::Pause(pause) => {
-                self.barrier.set_pause(pause);
-                Answer::Done(Ok(()))
+            CoreRequest::Barrier => CoreResponse::Done(Ok(())),
+            CoreRequest::Pause(pause) => {
+                self.admission.set_pause(pause);
+                CoreResponse::Done(Ok(()))
             }
-            Question::Unblock(session, fails) => {
-                match waiting::end_wait(self, session, fails, (from, number), clients) {
-                    Some(ended) => Answer::Count(ended),
+            CoreRequest::Unblock(session, with_error) => {
+                match waiting::end_wait(self, session, with_error, (from, request_id), clients) {
+                    Some(ended) => CoreResponse::Count(ended),
                     None => return,
                 }
             }
-            Question::Seek(session) => Answer::Client(self.out.tracking.seek(session, clients)),
-            Question::AbortShutdown => Answer::Count(save::abort_shutdowns(self, clients)),
-            Question::ResetCounts => {
+            CoreRequest::FindClient(session) => {
+                CoreResponse::Client(self.outbox.tracking.find_client(session, clients))
+            }
+            CoreRequest::AbortShutdown => CoreResponse::Count(save::abort_shutdowns(self, clients)),
+            CoreRequest::ResetCounts => {
                 self.metrics.reset();
                 self.report_usage();
-                self.out.partition.usage.reset();
+                self.outbox.partition.usage.reset();
                 if let Some(shard) = &self.shard {
                     shard
                         .keyspace()
                         .databases()
                         .for_each(Database::reset_lookups);
                 }
-                Answer::Done(Ok(()))
+                CoreResponse::Done(Ok(()))
             }
-            Question::RemoveExpired(removes) => {
-                self.left.removals.are_off = !removes;
-                Answer::Done(Ok(()))
+            CoreRequest::SetActiveExpire(is_enabled) => {
+                self.deferred.expiry.is_disabled = !is_enabled;
+                CoreResponse::Done(Ok(()))
             }
-            Question::Reload => {
+            CoreRequest::Reload => {
                 let shard = self.shard.as_mut();
-                Answer::Done(shard.map_or(Ok(()), |shard| shard.keyspace_mut().reload()))
+                CoreResponse::Done(shard.map_or(Ok(()), |shard| shard.keyspace_mut().reload()))
             }
-            Question::ChangeReplicationId(id) => {
+            CoreRequest::ChangeReplicationId(id) => {
                 if let Some(raft) = &self.raft {
                     raft.replication_id.set(Some(id));
                 }
-                Answer::Done(Ok(()))
+                CoreResponse::Done(Ok(()))
             }
-            Question::SlowLog => Answer::Slow(self.metrics.slow.entries().cloned().collect()),
-            Question::ResetSlowLog => {
+            CoreRequest::SlowLog => {
+                CoreResponse::Slow(self.metrics.slow.entries().cloned().collect())
+            }
+            CoreRequest::ResetSlowLog => {
                 self.metrics.slow.clear();
-                Answer::Done(Ok(()))
+                CoreResponse::Done(Ok(()))
             }
-            Question::Refusals => {
-                Answer::Refusals(self.metrics.refusals.entries().cloned().collect())
+            CoreRequest::AclLog => {
+                CoreResponse::AclLog(self.metrics.acl_log.entries().cloned().collect())
             }
-            Question::ResetRefusals => {
-                self.metrics.refusals.clear();
-                Answer::Done(Ok(()))
+            CoreRequest::ResetAclLog => {
+                self.metrics.acl_log.clear();
+                CoreResponse::Done(Ok(()))
             }
-            Question::ResetLatencies(names) => Answer::Events(self.reset_latencies(&names)),
-            Question::Audience(query) => Answer::Audience(self.out.pubsub.audience(&query)),
-            Question::Watch(core, watches) => {
-                self.out.monitors.follow(core, watches);
-                Answer::Done(Ok(()))
+            CoreRequest::ResetLatencies(names) => {
+                CoreResponse::Events(self.reset_latencies(&names))
             }
-            Question::Cluster => match &self.raft {
-                Some(raft) => Answer::Cluster(raft.cluster_view().into(), raft.topology().into()),
+            CoreRequest::Subscriptions(query) => {
+                CoreResponse::Subscriptions(self.outbox.pubsub.channel_counts(&query))
+            }
+            CoreRequest::Monitor(core, has_monitors) => {
+                self.outbox.monitors.set_monitored(core, has_monitors);
+                CoreResponse::Done(Ok(()))
+            }
+            CoreRequest::Cluster => match &self.raft {
+                Some(raft) => {
+                    CoreResponse::Cluster(raft.cluster_view().into(), raft.topology().into())
+                }
                 None => return,
             },
-            Question::Eventual(question) => Answer::Eventual(self.eventual().answer(&question)),
-            Question::SlotKeys { db, slot, keys_max } => {
-                return self.gathers.scans.push_back(SlotScan {
+            CoreRequest::Eventual(question) => {
+                CoreResponse::Eventual(self.eventual().serve(&question))
+            }
+            CoreRequest::SlotKeys { db, slot, keys_max } => {
+                return self.scatter_gather.scans.push_back(SlotScan {
                     from,
-                    number,
+                    request_id,
                     db,
                     slot,
                     keys_max,
-                    fence: self.shard.as_ref().map_or(0, |own| own.fence()),
-                    order: 0,
+                    fence: self.shard.as_ref().map_or(0, |local| local.fence()),
+                    cursor: 0,
                     keys: Vec::new(),
                     count: 0,
                 });
             }
-            Question::Copies(..)
-            | Question::Members
-            | Question::Checkpoint(_)
-            | Question::Sync(_)
-            | Question::Change(_)
-            | Question::PeersAudience(_) => {
-                return self.work_for(from, number, question);
+            CoreRequest::Acks(..)
+            | CoreRequest::Members
+            | CoreRequest::Checkpoint(_)
+            | CoreRequest::Sync(_)
+            | CoreRequest::Change(_)
+            | CoreRequest::PeerSubscriptions(_) => {
+                return self.spawn_request_task(from, request_id, question);
             }
         };
-        self.out.answer(from, number, answer);
+        self.outbox.respond(from, request_id, answer);
     }
 
     /// Forgets these events of the latency monitor; without names all of them, and what was measured of
     /// commands and stages. Answers which events there were.
     fn reset_latencies(&mut self, names: &[Vec<u8>]) -> Vec<&'static str> {
-        let is_meant = |event: &str| {
+        let is_selected = |event: &str| {
             let mut names = names.iter();
             names.len() == 0 || names.any(|name| name == event.as_bytes())
         };
-        let mut forgotten = self.metrics.events.forget(is_meant);
+        let mut cleared = self.metrics.events.remove_if(is_selected);
         if let Some(raft) = &self.raft {
-            forgotten.extend(raft.clockwork.events.borrow_mut().forget(is_meant));
+            cleared.extend(raft.timers.events.borrow_mut().remove_if(is_selected));
         }
         if names.is_empty() {
             self.metrics.commands.reset_latencies();
             self.metrics.stages.reset();
             if let Some(raft) = &self.raft {
-                raft.clockwork.stages.borrow_mut().reset();
+                raft.timers.stages.borrow_mut().reset();
             }
         }
-        forgotten
+        cleared
     }
 
     /// Changes this core's copy of the settings. They were checked where they came from.
@@ -192,25 +204,25 @@ impl Engine {
         if let Err(error) = self.config.set(&pairs) {
             tracing::error!("core {}: cannot apply setting: {error}", self.core);
         }
-        self.levels = DefaultLevels::of(&self.config);
-        self.barrier.configure(&self.config);
+        self.levels = DefaultLevels::from_config(&self.config);
+        self.admission.configure(&self.config);
         if let Some(raft) = &self.raft {
             raft.configure(&self.config);
         }
-        self.out.configure(&self.config);
-        Logging::follow(self.config.log_level());
+        self.outbox.configure(&self.config);
+        Logging::set_global_level(self.config.log_level());
         self.report_usage();
     }
 
     /// Adds this core's figures to the node's.
     pub(in crate::node) fn report_usage(&mut self) {
-        self.out.partition.report_uses();
-        let (out, shard) = (&self.out, self.shard.as_ref());
+        self.outbox.partition.report_uses();
+        let (out, shard) = (&self.outbox, self.shard.as_ref());
         let feed = out.change_buffer.as_ref();
         let ongoing = [
             (
                 "blocked-clients",
-                shard.is_some_and(|shard| shard.waits().0 > 0),
+                shard.is_some_and(|shard| shard.wait_counts().0 > 0),
             ),
             ("client-tracking", out.tracking.has_trackers()),
             (
@@ -223,12 +235,12 @@ impl Engine {
             .into_iter()
             .filter_map(|(name, is)| is.then_some(name));
         let usage = &out.partition.usage;
-        usage.set_ongoing(self.core, ongoing.collect(), !self.barrier.redirects());
+        usage.set_ongoing(self.core, ongoing.collect(), !self.admission.redirects());
         if let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_lent()) {
             let databases = || shard.keyspace().databases();
             let keys = databases().map(|db| db.len() as u64).sum();
             let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
-            self.out.partition.usage.set_size(self.core, keys, bytes);
+            self.outbox.partition.usage.set_size(self.core, keys, bytes);
         }
     }
 
@@ -249,11 +261,11 @@ impl Engine {
             ..Report::default()
         };
         clients.count(&mut report.metrics.counters);
-        let (following, backup) = clients.threads();
-        report.following = following;
+        let (source_link, backup) = clients.background_status();
+        report.source_link = source_link;
         if let Some(raft) = &self.raft {
-            report.metrics.stages.merge(&raft.clockwork.stages.borrow());
-            report.metrics.events.merge(&raft.clockwork.events.borrow());
+            report.metrics.stages.merge(&raft.timers.stages.borrow());
+            report.metrics.events.merge(&raft.timers.events.borrow());
         }
         clients.each(&mut |view| {
             report.clients += 1;
@@ -267,7 +279,7 @@ impl Engine {
             report.output_bytes_max = report.output_bytes_max.max(view.output_bytes as u64);
         });
         if let Some(shard) = &self.shard {
-            (report.keys_awaited, report.timeouts) = shard.waits();
+            (report.blocking_keys, report.clients_with_timeout) = shard.wait_counts();
             for database in 0..DATABASES {
                 let keyspace = self.eventual.keyspace_of(database);
                 let db = keyspace.unwrap_or(shard.keyspace()).db(database);
@@ -286,16 +298,16 @@ impl Engine {
                 report.metrics.counters.scripts_evicted += db.evicted_scripts.get();
             }
         }
-        report.eventual = self.eventual.held();
+        report.eventual = self.eventual.stats();
         report.eventual_fields = self.eventual.sync_fields();
-        report.listening = self.out.pubsub.listened();
-        report.tracked = self.out.tracking.tracked();
+        report.subscriptions = self.outbox.pubsub.stats();
+        report.tracked = self.outbox.tracking.stats();
         if let Some(raft) = &self.raft {
             let written_index = raft.sequencer.written_index();
             report.topology = raft.topology();
-            report.replicas = self.out.psync.views(written_index, self.now_ms);
+            report.replicas = self.outbox.psync.views(written_index, self.now_ms);
         }
-        report.trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
+        report.round_trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
         report.raft = self.raft.as_ref().map(|raft| {
             let persistence = PersistenceInfo {
                 backup,
@@ -307,81 +319,84 @@ impl Engine {
     }
 
     /// Raft core: spawns a task for a question of core `from` that takes a while. It answers through
-    /// [`Worked`](crate::node::core::scatter_gather::Worked).
-    fn work_for(&self, from: usize, number: u64, question: Question) {
+    /// [`TaskResponses`](crate::node::core::scatter_gather::TaskResponses).
+    fn spawn_request_task(&self, from: usize, request_id: u64, question: CoreRequest) {
         let Some(raft) = &self.raft else {
             return;
         };
-        let (worked, parker) = (self.gathers.worked.clone(), raft.sequencer.parker.clone());
+        let (responses, parker) = (
+            self.scatter_gather.task_responses.clone(),
+            raft.sequencer.parker.clone(),
+        );
         let answer = move |answer| {
-            worked.push(from, number, answer);
+            responses.push(from, request_id, answer);
             parker.notify();
         };
         match question {
-            Question::Copies(awaited, written, round_ms) => {
-                let (copies, groups) = (raft.copies.clone(), raft.groups.clone());
-                let patience = Duration::from_millis(round_ms);
+            CoreRequest::Acks(wait, written, round_ms) => {
+                let (acks, groups) = (raft.acks.clone(), raft.groups.clone());
+                let timeout = Duration::from_millis(round_ms);
                 rt::spawn(async move {
-                    let elsewhere = groups
+                    let remote = groups
                         .as_ref()
-                        .map(|groups| groups.acks(awaited, &written, patience));
-                    let (own, elsewhere) = join(
-                        copies.awaited(awaited, patience),
-                        OptionFuture::from(elsewhere),
+                        .map(|groups| groups.acks(wait, &written, timeout));
+                    let (local, remote) = join(
+                        acks.wait_for_replicas(wait, timeout),
+                        OptionFuture::from(remote),
                     )
                     .await;
-                    answer(match own {
-                        Ok(others) => Answer::Copies(others.min(elsewhere.unwrap_or(others))),
-                        Err(error) => Answer::Done(Err(error.to_string())),
+                    answer(match local {
+                        Ok(others) => CoreResponse::Acks(others.min(remote.unwrap_or(others))),
+                        Err(error) => CoreResponse::Done(Err(error.to_string())),
                     });
                 });
             }
-            Question::Members => {
+            CoreRequest::Members => {
                 let (mut view, topology) = (Box::new(raft.cluster_view()), raft.topology());
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
                     if let Some(cluster) = cluster {
-                        cluster.rpc.complete(&mut view).await;
+                        cluster.rpc.fetch_presence(&mut view).await;
                     }
-                    answer(Answer::Cluster(view, topology.into()));
+                    answer(CoreResponse::Cluster(view, topology.into()));
                 });
             }
-            Question::Change(asked) => {
+            CoreRequest::Change(requested) => {
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
-                    let made = match cluster {
-                        Some(cluster) => cluster.change(&asked.to_string()).await,
+                    let result = match cluster {
+                        Some(cluster) => cluster.change(&requested.to_string()).await,
                         None => Err(Error::fixed(
                             "ERR this node has no peer port: set peer-port",
                         )),
                     };
-                    answer(match made {
-                        Ok(()) => Answer::Done(Ok(())),
-                        Err(error) => Answer::Refused(error),
+                    answer(match result {
+                        Ok(()) => CoreResponse::Done(Ok(())),
+                        Err(error) => CoreResponse::Refused(error),
                     });
                 });
             }
-            Question::PeersAudience(query) => {
+            CoreRequest::PeerSubscriptions(query) => {
                 let relay = raft.relay().cloned();
                 rt::spawn(async move {
-                    answer(Answer::Audience(match relay {
-                        Some(relay) => relay.audience(query).await,
-                        None => Audience::default(),
+                    answer(CoreResponse::Subscriptions(match relay {
+                        Some(relay) => relay.channel_counts(query).await,
+                        None => ChannelCounts::default(),
                     }));
                 });
             }
-            Question::Sync(request) => {
+            CoreRequest::Sync(request) => {
                 let started = self
-                    .out
+                    .outbox
                     .psync
                     .start(request, raft, &self.catalog, self.now_ms);
-                answer(started.map_or_else(Answer::Refused, Answer::Sync));
+                answer(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
             }
-            Question::Checkpoint(asked) => raft.save(asked, move |said| {
-                answer(match said {
-                    Ok(None) => Answer::Done(Ok(())),
-                    Ok(Some(status)) => Answer::Status(status),
-                    Err(why) => Answer::Done(Err(why)),
+            CoreRequest::Checkpoint(requested) => raft.save(requested, move |outcome| {
+                answer(match outcome {
+                    Ok(None) => CoreResponse::Done(Ok(())),
+                    Ok(Some(status)) => CoreResponse::Status(status),
+                    Err(reason) => CoreResponse::Done(Err(reason)),
                 });
             }),
             _ => {}
@@ -413,14 +428,14 @@ impl Filter {
 /// What `CLIENT LIST TYPE` calls a connection.
 fn kind_of(session: &Session) -> &'static str {
     match session.role {
-        Role::Listener => "pubsub",
+        Role::Subscriber => "pubsub",
         Role::Replica => "replica",
-        Role::Requests | Role::Monitor => "normal",
+        Role::Normal | Role::Monitor => "normal",
     }
 }
 
 impl From<Unavailable> for Error {
-    fn from(why: Unavailable) -> Error {
-        Error::new(why.to_string())
+    fn from(reason: Unavailable) -> Error {
+        Error::new(reason.to_string())
     }
 }

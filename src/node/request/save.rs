@@ -5,7 +5,7 @@
 use crate::client::{Client, Clients, Flow, Request};
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
-use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Protocol, Reply, encode};
 
@@ -24,7 +24,12 @@ pub(super) fn save_in_background(
         return engine.refuse(client, Error::SYNTAX);
     }
     let save = Save::Background { schedule };
-    engine.ask_raft(client, id, Question::Checkpoint(save), Purpose::Status)
+    engine.query_raft_core(
+        client,
+        id,
+        CoreRequest::Checkpoint(save),
+        Continuation::Status,
+    )
 }
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. What is acknowledged is in the log: a
@@ -40,36 +45,46 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
         return engine.refuse(client, Error::SYNTAX);
     }
     if aborts {
-        return engine.ask(client, id, Question::AbortShutdown, Purpose::Aborted);
+        return engine.query_all_cores(
+            client,
+            id,
+            CoreRequest::AbortShutdown,
+            Continuation::Aborted,
+        );
     }
     if has("save") {
         // No reply but an error: the connection closes.
-        client.is_pausing = true;
-        let purpose = Purpose::Shutdown {
+        client.awaits_replicas = true;
+        let continuation = Continuation::Shutdown {
             force: has("force"),
         };
-        return engine.ask_raft(client, id, Question::Checkpoint(Save::Behind), purpose);
+        return engine.query_raft_core(
+            client,
+            id,
+            CoreRequest::Checkpoint(Save::Queued),
+            continuation,
+        );
     }
-    let _ = engine.events.send(Event::StopAsked);
+    let _ = engine.events.send(Event::StopRequested);
     Flow::Continue
 }
 
 /// The checkpoint of a SHUTDOWN is complete, or failed. Answers whether the node stops.
-pub(super) fn shuts_down(engine: &Engine, gather: &Gather) -> bool {
-    let Purpose::Shutdown { force } = gather.purpose else {
+pub(super) fn finish_shutdown(engine: &Engine, gather: &Gather) -> bool {
+    let Continuation::Shutdown { force } = gather.continuation else {
         return false;
     };
-    let is_saved = matches!(gather.answers[..], [Answer::Done(Ok(()))]);
+    let is_saved = matches!(gather.responses[..], [CoreResponse::Done(Ok(()))]);
     if is_saved || force {
-        let _ = engine.events.send(Event::StopAsked);
+        let _ = engine.events.send(Event::StopRequested);
     }
     is_saved || force
 }
 
 /// Gives up what SHUTDOWNs of this core's clients wait for. Answers how many there were.
 pub(super) fn abort_shutdowns(engine: &mut Engine, clients: &mut impl Clients) -> usize {
-    let is_shutdown = |one: &Gather| matches!(one.purpose, Purpose::Shutdown { .. });
-    let aborted = engine.gathers.take(is_shutdown);
+    let is_shutdown = |one: &Gather| matches!(one.continuation, Continuation::Shutdown { .. });
+    let aborted = engine.scatter_gather.take(is_shutdown);
     for gather in &aborted {
         if let Some(client) = clients.client(gather.client) {
             let error = Reply::Error(SHUTDOWN_FAILED);

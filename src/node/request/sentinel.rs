@@ -1,28 +1,28 @@
 //! `SENTINEL ..`: what clients ask to find the leader. What is answered: `cluster/sentinel.rs`.
 
-use crate::client::{Client, Flow, Request, answer};
+use crate::client::{Client, Flow, Request, reply_now};
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 use crate::resp::{Error, Reply};
 
-use super::functions::Functions;
+use super::handlers::SessionHandlers;
 
-macro_rules! asked {
+macro_rules! handler {
     ($query:ident) => {
         |engine, client, request| ask_sentinel(engine, client, request, SentinelQuery::$query)
     };
 }
 
-pub(super) const FUNCTIONS: Functions = &[
-    ("sentinel|get-master-addr-by-name", asked!(Address)),
-    ("sentinel|master", asked!(Master)),
-    ("sentinel|masters", asked!(Masters)),
-    ("sentinel|replicas", asked!(Replicas)),
-    ("sentinel|slaves", asked!(Replicas)),
-    ("sentinel|sentinels", asked!(Sentinels)),
-    ("sentinel|ckquorum", asked!(Quorum)),
-    ("sentinel|myid", asked!(MyId)),
+pub(super) const FUNCTIONS: SessionHandlers = &[
+    ("sentinel|get-master-addr-by-name", handler!(Address)),
+    ("sentinel|master", handler!(Master)),
+    ("sentinel|masters", handler!(Masters)),
+    ("sentinel|replicas", handler!(Replicas)),
+    ("sentinel|slaves", handler!(Replicas)),
+    ("sentinel|sentinels", handler!(Sentinels)),
+    ("sentinel|ckquorum", handler!(Quorum)),
+    ("sentinel|myid", handler!(MyId)),
 ];
 
 fn ask_sentinel(
@@ -32,18 +32,22 @@ fn ask_sentinel(
     query: SentinelQuery,
 ) -> Flow {
     let name = engine.config.sentinel_master_name().as_bytes();
-    if request.args.at(2).is_some_and(|asked| asked != name) {
+    if request
+        .args
+        .at(2)
+        .is_some_and(|requested| requested != name)
+    {
         return match query {
-            SentinelQuery::Address => answer(client, Ok(Reply::NullArray)),
+            SentinelQuery::Address => reply_now(client, Ok(Reply::NullArray)),
             _ => engine.refuse(client, Error::fixed("ERR No such master with that name")),
         };
     }
-    let question = match query {
+    let core_request = match query {
         SentinelQuery::Replicas | SentinelQuery::Sentinels | SentinelQuery::Quorum => {
-            Question::Members
+            CoreRequest::Members
         }
-        _ => Question::Cluster,
+        _ => CoreRequest::Cluster,
     };
-    let purpose = Purpose::Sentinel(query);
-    engine.ask_raft(client, request.id, question, purpose)
+    let continuation = Continuation::Sentinel(query);
+    engine.query_raft_core(client, request.id, core_request, continuation)
 }

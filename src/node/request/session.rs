@@ -1,20 +1,20 @@
 //! Commands that a connection answers from its session.
 
-use crate::client::{Client, Flow, Request, answer};
+use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{resolve, split_with};
 use crate::compat::REDIS_VERSION;
 use crate::config::Consistency;
 use crate::eventual::NO_LEVEL;
 use crate::node::core::engine::Engine;
-use crate::node::raft_status::Authority;
+use crate::node::raft_status::RaftRole;
 use crate::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::session::Role;
 
 use super::acl;
-use super::client::{NO_NAME, is_name};
-use super::functions::Functions;
+use super::client::{INVALID_NAME, is_valid_name};
+use super::handlers::SessionHandlers;
 
-pub(super) const FUNCTIONS: Functions = &[
+pub(super) const FUNCTIONS: SessionHandlers = &[
     ("ping", ping),
     ("echo", |_, client, request| {
         client.reply(&Reply::bulk(request.args.get(1)));
@@ -30,40 +30,40 @@ pub(super) const FUNCTIONS: Functions = &[
         if client.awaits_version() || !leave_role(engine, client, request.id) {
             return Flow::Wait;
         }
-        engine.out.tracking.end_tracking(client, request.id);
+        engine.outbox.tracking.end_tracking(client, request.id);
         client.session.reset();
-        answer(client, Ok(Reply::Simple("RESET")))
+        reply_now(client, Ok(Reply::Simple("RESET")))
     }),
     ("time", |_, client, _| {
         let now_us = crate::clock::now_us();
         let parts = [now_us / 1_000_000, now_us % 1_000_000];
-        answer(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
+        reply_now(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
     }),
     ("with", with),
     // As with Redis, whoever says READONLY takes what a follower has.
     ("readonly", |_, client, _| {
         client.session.consistency = Some(Consistency::Stale);
-        answer(client, Ok(Reply::Ok))
+        reply_now(client, Ok(Reply::Ok))
     }),
     ("readwrite", |_, client, _| {
         client.session.consistency = None;
-        answer(client, Ok(Reply::Ok))
+        reply_now(client, Ok(Reply::Ok))
     }),
 ];
 
 /// What stands behind `HELLO`.
-struct Greeting<'a> {
+struct HelloArgs<'a> {
     protocol: Protocol,
     /// Name and password.
     login: Option<(&'a [u8], &'a [u8])>,
     name: Option<&'a [u8]>,
 }
 
-impl<'a> Greeting<'a> {
+impl<'a> HelloArgs<'a> {
     /// Reads `[version [AUTH user password] [SETNAME name]]`; without a version, that of before stays.
-    fn read(args: Args<'a>, before: Protocol) -> Result<Greeting<'a>, Error> {
+    fn parse(args: Args<'a>, current: Protocol) -> Result<HelloArgs<'a>, Error> {
         let protocol = match args.at(1).map(parse_int) {
-            None => before,
+            None => current,
             Some(Some(2)) => Protocol::Resp2,
             Some(Some(3)) => Protocol::Resp3,
             Some(Some(_)) => return Err(Error::fixed("NOPROTO unsupported protocol version")),
@@ -72,7 +72,7 @@ impl<'a> Greeting<'a> {
                 return Err(Error::fixed(text));
             }
         };
-        let mut greeting = Greeting {
+        let mut parsed = HelloArgs {
             protocol,
             login: None,
             name: None,
@@ -80,11 +80,11 @@ impl<'a> Greeting<'a> {
         let mut at = 2;
         while at < args.len() {
             if args.is(at, "auth") && at + 2 < args.len() {
-                greeting.login = Some((args.get(at + 1), args.get(at + 2)));
+                parsed.login = Some((args.get(at + 1), args.get(at + 2)));
                 at += 3;
             } else if args.is(at, "setname") && at + 1 < args.len() {
-                greeting.name = Some(args.get(at + 1)).filter(|name| is_name(name));
-                greeting.name.ok_or(NO_NAME)?;
+                parsed.name = Some(args.get(at + 1)).filter(|name| is_valid_name(name));
+                parsed.name.ok_or(INVALID_NAME)?;
                 at += 2;
             } else {
                 let option = String::from_utf8_lossy(args.get(at)).into_owned();
@@ -93,11 +93,11 @@ impl<'a> Greeting<'a> {
                 )));
             }
         }
-        Ok(greeting)
+        Ok(parsed)
     }
 }
 
-const NOT_GREETED: Error = Error::fixed(
+const HELLO_NOAUTH: Error = Error::fixed(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
      <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
      same time",
@@ -105,39 +105,39 @@ const NOT_GREETED: Error = Error::fixed(
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`
 fn hello(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if client.session.role == Role::Listener && !client.is_idle() {
+    if client.session.role == Role::Subscriber && !client.is_idle() {
         // In RESP2, messages must not stand among replies.
         return Flow::Wait;
     }
-    let greeting = match Greeting::read(request.args, client.session.protocol) {
-        Ok(greeting) => greeting,
-        Err(error) => return answer(client, Err(error)),
+    let parsed = match HelloArgs::parse(request.args, client.session.protocol) {
+        Ok(parsed) => parsed,
+        Err(error) => return reply_now(client, Err(error)),
     };
-    if let Some((name, password)) = greeting.login
+    if let Some((name, password)) = parsed.login
         && let Err(flow) = acl::log_in(engine, client, request, name, password)
     {
         return flow;
     }
-    if engine.is_stranger(client) {
-        return answer(client, Err(NOT_GREETED));
+    if engine.is_unauthenticated(client) {
+        return reply_now(client, Err(HELLO_NOAUTH));
     }
-    if let Some(name) = greeting.name {
+    if let Some(name) = parsed.name {
         client.session.name = name.to_vec();
     }
-    client.session.protocol = greeting.protocol;
-    answer(client, Ok(greet(engine, client)))
+    client.session.protocol = parsed.protocol;
+    reply_now(client, Ok(hello_reply(engine, client)))
 }
 
 /// What `HELLO` answers.
-fn greet(engine: &Engine, client: &Client) -> Reply<'static> {
+fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
     let protocol = client.session.protocol;
     let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
     let text = |text: &'static str| Reply::bulk(text.as_bytes());
     let session_id = client.session.id as i64;
-    let role = match engine.stand.standing.authority {
-        _ if engine.catalog.follows() => "replica",
-        Authority::Alone | Authority::Leader { .. } => "master",
-        Authority::Follower { .. } | Authority::Lost | Authority::Down => "replica",
+    let role = match engine.status.raft.role {
+        _ if engine.catalog.has_active_source() => "replica",
+        RaftRole::Standalone | RaftRole::Leader { .. } => "master",
+        RaftRole::Follower { .. } | RaftRole::Leaderless | RaftRole::Down => "replica",
     };
     Reply::Map(vec![
         text("server"),
@@ -150,7 +150,7 @@ fn greet(engine: &Engine, client: &Client) -> Reply<'static> {
         Reply::Int(session_id),
         text("mode"),
         text(crate::metrics::mode(
-            engine.barrier.redirects() || engine.catalog.is_partitioned(),
+            engine.admission.redirects() || engine.catalog.is_partitioned(),
         )),
         text("role"),
         text(role),
@@ -193,10 +193,10 @@ fn with(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 fn ping(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     match request.args.at(1) {
         _ if request.args.len() > 2 => client.refuse(Error::arity("ping")),
-        _ if client.session.role == Role::Listener
+        _ if client.session.role == Role::Subscriber
             && client.session.protocol == Protocol::Resp2 =>
         {
-            client.reply(&ping_of_listener(request.args));
+            client.reply(&subscriber_pong(request.args));
         }
         Some(text) => client.reply(&Reply::bulk(text)),
         None => client.reply(&Reply::Simple("PONG")),
@@ -213,7 +213,7 @@ fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
         None => Err(Error::fixed("ERR DB index is out of range")),
     };
     let chosen = chosen.map(|db| client.session.db = db);
-    answer(client, chosen.map(|()| Reply::Ok))
+    reply_now(client, chosen.map(|()| Reply::Ok))
 }
 
 /// The database of this number, if there is one.
@@ -225,10 +225,10 @@ pub(super) fn database(number: &[u8]) -> Option<u8> {
 /// Ends a connection's subscriptions or monitoring. False while messages for it are to be written first.
 fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
     match client.session.role {
-        Role::Requests => {}
-        _ if !engine.out.pubsub.is_up_to_date(client) => return false,
-        Role::Listener => engine.out.pubsub.leave_all(id),
-        Role::Monitor => engine.out.end_monitor(id),
+        Role::Normal => {}
+        _ if !engine.outbox.pubsub.is_up_to_date(client) => return false,
+        Role::Subscriber => engine.outbox.pubsub.unsubscribe_all(id),
+        Role::Monitor => engine.outbox.remove_monitor(id),
         // It stays one.
         Role::Replica => return false,
     }
@@ -236,7 +236,7 @@ fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
 }
 
 /// `PING` of a connection that speaks RESP2 and listens: in the form of a message.
-fn ping_of_listener(args: Args<'_>) -> Reply<'_> {
+fn subscriber_pong(args: Args<'_>) -> Reply<'_> {
     let text = args.at(1).unwrap_or_default();
     Reply::Array(vec![Reply::bulk(b"pong"), Reply::bulk(text)])
 }

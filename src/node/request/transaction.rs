@@ -14,10 +14,10 @@
 //!
 //! Not done here: `WITH` in a transaction, which has one level as a whole.
 
-use crate::client::{Client, Flow, Request, answer, write_command};
+use crate::client::{Client, Flow, Request, reply_now, write_command};
 use crate::command::{
-    EXEC, Flags, Route, Spec, VERSION, by_id, is_following, mutation, placement, queued_command,
-    refused_by_eventual, write_watched,
+    EXEC, Flags, Route, Spec, VERSION, by_id, is_replicaof_command, mutation, placement,
+    queued_command, refused_by_eventual, write_watched,
 };
 use crate::config::Durability;
 use crate::eventual::NO_WATCH;
@@ -25,28 +25,28 @@ use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYT
 use crate::node::core::engine::Engine;
 use crate::pubsub::Scripts;
 use crate::resp::{Args, Error, OwnedArgs, Reply, reply_bytes, reply_line};
-use crate::session::{Progress, Transaction, Watched};
+use crate::session::{ExecPhase, Transaction, Watched};
 use crate::shard::Forward;
 use crate::slot::{Placement, slot_of};
 
 use super::dispatch::is_eventual;
-use super::functions::{Functions, function};
+use super::handlers::{SessionHandlers, session_handler};
 use super::monitor;
 use super::session::database;
 
-pub(super) const FUNCTIONS: Functions = &[
+pub(super) const FUNCTIONS: SessionHandlers = &[
     ("multi", |_, client, _| {
         client.session.transaction = Some(Transaction {
             db: client.session.db,
             ..Transaction::default()
         });
-        answer(client, Ok(Reply::Ok))
+        reply_now(client, Ok(Reply::Ok))
     }),
     ("exec", |_, client, _| {
-        answer(client, Err(Error::fixed("ERR EXEC without MULTI")))
+        reply_now(client, Err(Error::fixed("ERR EXEC without MULTI")))
     }),
     ("discard", |_, client, _| {
-        answer(client, Err(Error::fixed("ERR DISCARD without MULTI")))
+        reply_now(client, Err(Error::fixed("ERR DISCARD without MULTI")))
     }),
     ("watch", Engine::watch),
     ("unwatch", |_, client, _| {
@@ -54,12 +54,12 @@ pub(super) const FUNCTIONS: Functions = &[
             return Flow::Wait;
         }
         client.session.unwatch();
-        answer(client, Ok(Reply::Ok))
+        reply_now(client, Ok(Reply::Ok))
     }),
 ];
 
 /// What is done between MULTI and EXEC instead of being queued.
-pub(super) const BEFORE_EXEC: Functions = &[
+pub(super) const BEFORE_EXEC: SessionHandlers = &[
     ("exec", |engine, client, request| {
         engine.exec(client, request.id)
     }),
@@ -67,26 +67,26 @@ pub(super) const BEFORE_EXEC: Functions = &[
         if client.awaits_version() {
             return Flow::Wait;
         }
-        engine.look_at_time(client, request.spec, request.args, Some(0));
+        engine.log_if_slow(client, request.spec, request.args, Some(0));
         client.session.transaction = None;
         client.session.unwatch();
-        answer(client, Ok(Reply::Ok))
+        reply_now(client, Ok(Reply::Ok))
     }),
     // These two are refused and spoil nothing, as in Redis.
     ("multi", |_, client, _| {
-        answer(
+        reply_now(
             client,
             Err(Error::fixed("ERR MULTI calls can not be nested")),
         )
     }),
     ("watch", |_, client, _| {
-        answer(
+        reply_now(
             client,
             Err(Error::fixed("ERR WATCH inside MULTI is not allowed")),
         )
     }),
-    ("reset", now),
-    ("quit", now),
+    ("reset", run_now),
+    ("quit", run_now),
     ("select", |engine, client, request| {
         let flow = engine.queue(client, request);
         // What stands behind it is on another database.
@@ -99,7 +99,7 @@ pub(super) const BEFORE_EXEC: Functions = &[
         flow
     }),
     // The commands on keys run first: as whoever it was.
-    ("auth", refuse_now),
+    ("auth", reject_in_multi),
     ("hello", |engine, client, request| {
         let logs_in = (2..request.args.len()).any(|at| request.args.is(at, "auth"));
         match logs_in {
@@ -107,8 +107,8 @@ pub(super) const BEFORE_EXEC: Functions = &[
             false => engine.queue(client, request),
         }
     }),
-    ("client|tracking", refuse_now),
-    ("client|caching", refuse_now),
+    ("client|tracking", reject_in_multi),
+    ("client|caching", reject_in_multi),
     ("client|reply", |engine, client, request| {
         match request.args.is(2, "on") {
             true => engine.queue(client, request),
@@ -119,39 +119,39 @@ pub(super) const BEFORE_EXEC: Functions = &[
 ];
 
 /// What holds for the commands behind it, while those on keys run first.
-fn refuse_now(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
+fn reject_in_multi(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     engine.refuse(client, NOT_ALLOWED)
 }
 
 const NOT_ALLOWED: Error = Error::fixed("ERR Command not allowed inside a transaction");
 
 /// Does what the command does outside of a transaction.
-fn now(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    function(request.spec)(engine, client, request)
+fn run_now(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    session_handler(request.spec)(engine, client, request)
 }
 
 impl Engine {
     /// Queues a command until EXEC.
     pub(super) fn queue(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
-        let is_own = spec.route == Route::Session && spec.flags.has(Flags::NO_MULTI);
+        let is_forbidden = spec.route == Route::Session && spec.flags.has(Flags::NO_MULTI);
         // A Sentinel that still knows the old source would have all keys replaced, in a transaction.
-        if is_own || is_following(spec) {
+        if is_forbidden || is_replicaof_command(spec) {
             return self.refuse(client, NOT_ALLOWED);
         }
         let Some(transaction) = &client.session.transaction else {
             return Flow::Continue;
         };
-        let own = self.is_apart(spec, transaction.db);
-        if own
+        let is_unlogged = self.is_unlogged(spec, transaction.db);
+        if is_unlogged
             && spec.route != Route::Session
             && let Some(error) = refused_by_eventual(spec, args)
         {
             return self.refuse(client, error);
         }
         let (id, db) = (spec.id, transaction.db);
-        let is_known = transaction.placement.is_refused() && self.out.partition.slots.is_none();
-        let placed = match own || is_known {
+        let is_known = transaction.placement.is_refused() && self.outbox.partition.slots.is_none();
+        let placed = match is_unlogged || is_known {
             true => Placement::Anywhere,
             false => placement(spec, args),
         };
@@ -176,19 +176,21 @@ impl Engine {
         }
         transaction.bytes += queued.len();
         transaction.writes |= spec.writes();
-        transaction.grows |= spec.flags.has(Flags::DENYOOM) && !own;
-        transaction.has_own |= own;
+        transaction.grows |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
+        transaction.has_session_commands |= is_unlogged;
         transaction.placement = transaction.placement.and(placed);
         transaction.queued.push_back(queued);
-        self.out.partition.note_if_per_group(spec, &client.session);
-        answer(client, Ok(Reply::Simple("QUEUED")))
+        self.outbox
+            .partition
+            .record_if_per_group(spec, &client.session);
+        reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
 
     /// Sends the queued commands on keys as one mutation, or as one read where none of them writes.
     /// Where there are others, EXEC comes again until they are done, too.
     fn exec(&mut self, client: &mut Client, id: u64) -> Flow {
         if client.session.is_executing() {
-            return self.execute_own(client, id);
+            return self.execute_unlogged(client, id);
         }
         // What WATCH asked for must be here first.
         let held = client.awaits_version() || client.has_remote();
@@ -196,12 +198,12 @@ impl Engine {
             return Flow::Wait;
         }
         let placed = self.placement_of_transaction(client);
-        let is_here = self.runs_here(placed);
-        let has_room = match is_here {
-            true => self.has_room() || self.is_all_apart(client),
+        let is_local = self.runs_here(placed);
+        let has_capacity = match is_local {
+            true => self.has_capacity() || self.is_all_unlogged(client),
             false => !self.awaits_forwarded(client, placed),
         };
-        if !has_room {
+        if !has_capacity {
             return Flow::Wait;
         }
         let Some(mut transaction) = client.session.transaction.take() else {
@@ -217,23 +219,24 @@ impl Engine {
             transaction
                 .queued
                 .iter()
-                .any(|one| self.is_queued_apart(one))
+                .any(|one| self.is_queued_unlogged(one))
         };
-        let has_own = transaction.has_own || self.eventual.is_on() && has_eventual();
-        if has_own && !client.is_idle() {
+        let has_unlogged =
+            transaction.has_session_commands || self.eventual.is_enabled() && has_eventual();
+        if has_unlogged && !client.is_idle() {
             // The reply that is kept for it stands alone.
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
-        if !self.take_census(client, id, Scripts::Queued(&transaction)) {
+        if !self.count_subscribers(client, id, Scripts::Queued(&transaction)) {
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
-        if !client.session.login.is_free() {
-            self.look_at_queued(client, &mut transaction);
+        if !client.session.login.is_unrestricted() {
+            self.recheck_queued(client, &mut transaction);
         }
-        if self.out.monitors.are_there {
-            monitor::show_queued(self, client, &transaction);
+        if self.outbox.monitors.is_active {
+            monitor::feed_queued(self, client, &transaction);
         }
         let watched = client.session.unwatch();
         // The logged `EXEC` has the watched keys, then the queued commands.
@@ -241,23 +244,23 @@ impl Engine {
         let logged = transaction
             .queued
             .iter()
-            .filter(|one| !self.is_queued_apart(one));
+            .filter(|one| !self.is_queued_unlogged(one));
         logged.for_each(|queued| exec.push(queued));
         let args = exec.args();
         let writes = transaction.writes;
-        if has_own {
-            let asks_nothing = watched.is_empty() && args.len() == 2;
-            transaction.progress = match asks_nothing {
-                true => Progress::Answered(b"*0\r\n".to_vec()),
-                false => Progress::Keys,
+        if has_unlogged {
+            let nothing_to_send = watched.is_empty() && args.len() == 2;
+            transaction.progress = match nothing_to_send {
+                true => ExecPhase::KeysReplied(b"*0\r\n".to_vec()),
+                false => ExecPhase::KeysInFlight,
             };
             client.session.transaction = Some(transaction);
-            if asks_nothing {
-                return self.execute_own(client, id);
+            if nothing_to_send {
+                return self.execute_unlogged(client, id);
             }
         }
         self.send_transaction(client, id, args, placed, writes);
-        if has_own && !client.is_idle() {
+        if has_unlogged && !client.is_idle() {
             client.keep_last();
             return Flow::Wait;
         }
@@ -284,8 +287,10 @@ impl Engine {
             return self.refusal(placed);
         }
         (transaction.grows && self.is_memory_full()).then(|| {
-            let why = Error::OUT_OF_MEMORY.0;
-            Error::new(format!("EXECABORT Transaction discarded because of: {why}"))
+            let reason = Error::OUT_OF_MEMORY.0;
+            Error::new(format!(
+                "EXECABORT Transaction discarded because of: {reason}"
+            ))
         })
     }
 
@@ -298,10 +303,10 @@ impl Engine {
         placed: Placement,
         writes: bool,
     ) {
-        let (durability, is_here) = (client.session.durability, self.runs_here(placed));
-        if let Some(spec) = by_id(EXEC).filter(|_| self.out.partition.slots.is_some()) {
-            self.note_scripts(spec, args, !is_here);
-            if !is_here {
+        let (durability, is_local) = (client.session.durability, self.runs_here(placed));
+        if let Some(spec) = by_id(EXEC).filter(|_| self.outbox.partition.slots.is_some()) {
+            self.remember_scripts(spec, args, !is_local);
+            if !is_local {
                 return self.forward(
                     client,
                     Request { id, spec, args },
@@ -311,7 +316,7 @@ impl Engine {
             }
         }
         if placed.is_refused() {
-            self.out.partition.note_cross_slot("exec");
+            self.outbox.partition.record_cross_slot("exec");
         }
         match writes {
             true => self.push_write(client, id, EXEC, mutation::MANY, args, durability),
@@ -321,13 +326,13 @@ impl Engine {
 
     /// Goes on with a transaction whose commands on keys were sent: once they have been answered,
     /// the others run, and every reply goes to its place.
-    fn execute_own(&mut self, client: &mut Client, id: u64) -> Flow {
+    fn execute_unlogged(&mut self, client: &mut Client, id: u64) -> Flow {
         let Some(transaction) = &mut client.session.transaction else {
             return Flow::Continue;
         };
         let (replies, mut at) = match std::mem::take(&mut transaction.progress) {
-            Progress::Own(replies, at) => (replies, at),
-            Progress::Answered(reply) => match reply_line(&reply) {
+            ExecPhase::SessionCommands(replies, at) => (replies, at),
+            ExecPhase::KeysReplied(reply) => match reply_line(&reply) {
                 Some((b'*', count, used)) if count != b"-1" => {
                     let count = transaction.queued.len();
                     client.reply(&Reply::Raw(format!("*{count}\r\n").into_bytes().into()));
@@ -337,12 +342,12 @@ impl Engine {
                 _ => {
                     client.session.transaction = None;
                     client.reply(&Reply::Raw(reply.into()));
-                    client.let_pushed_go();
+                    client.flush_pushed();
                     return Flow::Continue;
                 }
             },
-            waits => {
-                transaction.progress = waits;
+            pending => {
+                transaction.progress = pending;
                 return Flow::Wait;
             }
         };
@@ -353,20 +358,20 @@ impl Engine {
             let Some(transaction) = &mut client.session.transaction else {
                 break;
             };
-            transaction.progress = Progress::Own(Vec::new(), 0);
+            transaction.progress = ExecPhase::SessionCommands(Vec::new(), 0);
             let Some(queued) = transaction.queued.pop_front() else {
                 if !is_idle {
                     // What is pushed meanwhile would stand among the replies.
-                    transaction.progress = Progress::Own(replies, at);
+                    transaction.progress = ExecPhase::SessionCommands(replies, at);
                     return Flow::Wait;
                 }
                 client.session.transaction = None;
-                client.let_pushed_go();
+                client.flush_pushed();
                 break;
             };
             let flow = match queued_command(&queued, &mut spans) {
                 _ if client.is_full() || client.out.len() > written_max => Flow::Wait,
-                Some((spec, db, args)) if self.is_apart(spec, db) => {
+                Some((spec, db, args)) if self.is_unlogged(spec, db) => {
                     let durability = client.session.durability;
                     self.route(client, Request { id, spec, args }, durability)
                 }
@@ -381,7 +386,7 @@ impl Engine {
                 && let Some(transaction) = &mut client.session.transaction
             {
                 transaction.queued.push_front(queued);
-                transaction.progress = Progress::Own(replies, at);
+                transaction.progress = ExecPhase::SessionCommands(replies, at);
                 return Flow::Wait;
             }
         }
@@ -389,22 +394,22 @@ impl Engine {
     }
 
     /// Whether a queued command is no part of the mutation: it is not on keys, or on those of an eventual database.
-    fn is_apart(&self, spec: &Spec, db: u8) -> bool {
+    fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
         spec.route == Route::Session || (self.eventual.has(db) && is_eventual(spec))
     }
 
-    fn is_queued_apart(&self, queued: &[u8]) -> bool {
+    fn is_queued_unlogged(&self, queued: &[u8]) -> bool {
         let head = mutation::head(queued);
         let found = head.and_then(|head| Some((by_id(head.id)?, head.db)));
-        found.is_some_and(|(spec, db)| self.is_apart(spec, db))
+        found.is_some_and(|(spec, db)| self.is_unlogged(spec, db))
     }
 
     /// Whether a transaction has nothing for the log.
     #[cold]
-    fn is_all_apart(&self, client: &Client) -> bool {
+    fn is_all_unlogged(&self, client: &Client) -> bool {
         let transaction = client.session.transaction.as_ref();
         let mut queued = transaction.iter().flat_map(|one| &one.queued);
-        client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_apart(one))
+        client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_unlogged(one))
     }
 
     /// WATCH: notes the keys' versions, behind the writes of this connection.
@@ -422,16 +427,16 @@ impl Engine {
         }
         let slots = args.iter_from(1).map(|key| Placement::Slot(slot_of(key)));
         let placed = slots.fold(Placement::Anywhere, Placement::and);
-        let is_here = self.runs_here(placed);
-        if let Some(error) = self.refusal(placed).filter(|_| !is_here) {
+        let is_local = self.runs_here(placed);
+        if let Some(error) = self.refusal(placed).filter(|_| !is_local) {
             return self.refuse(client, error);
         }
-        let has_room = client.has_room_for(keys) && (self.has_room() || !is_here);
-        if !has_room || client.has_remote() || self.awaits_old_routes(client) {
+        let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);
+        if !has_capacity || client.has_remote() || self.awaits_old_routes(client) {
             return Flow::Wait;
         }
         if placed.is_refused() {
-            self.out.partition.note_cross_slot("watch");
+            self.outbox.partition.record_cross_slot("watch");
         }
         client.session.watched_bytes += bytes;
         let db = client.session.db;
@@ -442,19 +447,19 @@ impl Engine {
                 version: 0,
                 key: key.to_vec(),
             };
-            let behind = self.reads_behind(client);
+            let after = self.reads_after_batch(client);
             let seq = client.await_version(watched, at + 1 == args.len());
-            client.reads.begin();
+            client.reads.start();
             let caller = self.read_caller(client, id, seq);
             let write =
                 |out: &mut Vec<u8>| mutation::write_slices(out, VERSION, slot_of(key), db, &[key]);
-            if is_here {
-                self.writes.push_read(caller, behind, write);
+            if is_local {
+                self.writes.push_read(caller, after, write);
                 continue;
             }
             let mut command = Vec::new();
             write(&mut command);
-            self.out.partition.forwards.push(Forward {
+            self.outbox.partition.forwards.push(Forward {
                 caller,
                 placement: placed,
                 command,

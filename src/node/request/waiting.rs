@@ -8,11 +8,11 @@ use crate::client::{Client, Clients, Flow, Request};
 use crate::clock;
 use crate::command::timeout_ms;
 use crate::limits::WAIT_ROUND_MS;
-use crate::node::cluster::acks::Awaited;
+use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Answer, Gather, Purpose, Question};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
 use crate::resp::{Error, Reply, encode, encode_error, parse_int};
-use crate::shard::{DEMOTED, Ending};
+use crate::shard::{DEMOTED, UnblockReason};
 
 /// More nodes than there can be.
 const REPLICAS_MAX: i64 = 254;
@@ -27,7 +27,7 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
         Err(error) => client.refuse(error),
         Ok(_) if !may_wait(client) => return Flow::Wait,
         Ok(timeout) => {
-            return wait_for_copies(engine, client, id, replicas, timeout, false);
+            return wait_for_acks(engine, client, id, replicas, timeout, false);
         }
     }
     Flow::Continue
@@ -50,11 +50,11 @@ pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request
     match timeout_ms(args.get(3), clock::now_ms()) {
         Err(error) => engine.refuse(client, error),
         Ok(_) if !may_wait(client) => Flow::Wait,
-        Ok(timeout) => wait_for_copies(engine, client, id, replicas, timeout, true),
+        Ok(timeout) => wait_for_acks(engine, client, id, replicas, timeout, true),
     }
 }
 
-fn wait_for_copies(
+fn wait_for_acks(
     engine: &mut Engine,
     client: &mut Client,
     id: u64,
@@ -62,26 +62,26 @@ fn wait_for_copies(
     timeout_ms: u64,
     on_disk: bool,
 ) -> Flow {
-    let until_ms = match timeout_ms {
+    let deadline_ms = match timeout_ms {
         _ if client.session.is_executing() => 0,
         0 => u64::MAX,
-        timeout_ms => clock::steady_ms().saturating_add(timeout_ms),
+        timeout_ms => clock::monotonic_ms().saturating_add(timeout_ms),
     };
-    let awaited = Awaited {
+    let awaited = ReplicaWait {
         index: { engine.writes.index_of(client.written) }.max(client.waited_index),
         replicas: replicas.clamp(0, REPLICAS_MAX) as u8,
         on_disk,
-        until_ms,
-        found: 0,
-        began_on_primary: !engine.catalog.follows(),
+        deadline_ms,
+        acked: 0,
+        started_on_primary: !engine.catalog.has_active_source(),
     };
-    client.is_pausing = replicas > 0 && until_ms > 0;
-    let question = Question::Copies(
+    client.awaits_replicas = replicas > 0 && deadline_ms > 0;
+    let core_request = CoreRequest::Acks(
         awaited,
         client.forwarding.written.clone(),
         round_ms(&awaited),
     );
-    engine.ask_raft(client, id, question, Purpose::Copies(awaited))
+    engine.query_raft_core(client, id, core_request, Continuation::Acks(awaited))
 }
 
 /// `CLIENT UNBLOCK client-id [TIMEOUT|ERROR]`
@@ -90,22 +90,22 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
     let Some(session) = parse_int(args.get(2)) else {
         return engine.refuse(client, Error::NOT_INTEGER);
     };
-    let fails = args.is(3, "error");
-    if args.len() > 4 || (args.len() == 4 && !fails && !args.is(3, "timeout")) {
+    let with_error = args.is(3, "error");
+    if args.len() > 4 || (args.len() == 4 && !with_error && !args.is(3, "timeout")) {
         let text = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
         return engine.refuse(client, Error::fixed(text));
     }
-    let question = Question::Unblock(session as u64, fails);
-    engine.ask(client, id, question, Purpose::Unblocked)
+    let core_request = CoreRequest::Unblock(session as u64, with_error);
+    engine.query_all_cores(client, id, core_request, Continuation::Unblocked)
 }
 
-/// Ends the wait of one of this core's clients, as was `asked`. Answers how many there were, one or none;
+/// Ends the wait of one of this core's clients, as was `requester`. Answers how many there were, one or none;
 /// of a wait for a key, the shard will tell.
 pub(super) fn end_wait(
     engine: &mut Engine,
     session: u64,
-    fails: bool,
-    asked: (usize, u64),
+    with_error: bool,
+    requester: (usize, u64),
     clients: &mut impl Clients,
 ) -> Option<usize> {
     let mut found = None;
@@ -116,16 +116,21 @@ pub(super) fn end_wait(
     });
     let client = found.and_then(|id| clients.client(id));
     if let Some(wait) = client.and_then(|client| client.blocking.wait()) {
-        engine.end_wait_of(wait, Ending::Unblocked(fails, asked), clients);
+        engine.unblock_waiter(
+            wait,
+            UnblockReason::Unblocked(with_error, requester),
+            clients,
+        );
         return None;
     }
-    let waits =
-        |one: &Gather| matches!(one.purpose, Purpose::Copies(_)) && Some(one.client) == found;
-    let ended = engine.gathers.take(waits);
+    let waits = |one: &Gather| {
+        matches!(one.continuation, Continuation::Acks(_)) && Some(one.client) == found
+    };
+    let ended = engine.scatter_gather.take(waits);
     for gather in &ended {
         let error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-        let reply = match (fails, &gather.purpose) {
-            (false, Purpose::Copies(awaited)) => awaited.reply(),
+        let reply = match (with_error, &gather.continuation) {
+            (false, Continuation::Acks(awaited)) => awaited.reply(),
             _ => Reply::Error(error),
         };
         if let Some(client) = clients.client(gather.client) {
@@ -137,55 +142,55 @@ pub(super) fn end_wait(
 }
 
 /// How long the Raft core is to wait before it answers.
-fn round_ms(awaited: &Awaited) -> u64 {
-    let left_ms = awaited.until_ms.saturating_sub(clock::steady_ms());
-    left_ms.min(WAIT_ROUND_MS)
+fn round_ms(awaited: &ReplicaWait) -> u64 {
+    let remaining_ms = awaited.deadline_ms.saturating_sub(clock::monotonic_ms());
+    remaining_ms.min(WAIT_ROUND_MS)
 }
 
 /// Asks once more where too few nodes have a write, the timeout has not come and the connection
 /// is still there; or ends the wait if the cluster has become a replica. Answers whether it did either.
-pub(super) fn waits_on(
+pub(super) fn continue_wait(
     engine: &mut Engine,
     gather: &mut Gather,
     clients: &mut impl Clients,
 ) -> bool {
-    let (Purpose::Copies(awaited), Some(Answer::Copies(count))) =
-        (&mut gather.purpose, gather.answers.first())
+    let (Continuation::Acks(awaited), Some(CoreResponse::Acks(count))) =
+        (&mut gather.continuation, gather.responses.first())
     else {
         return false;
     };
-    awaited.found = awaited.found.max(*count);
-    let (awaited, enough) = (*awaited, awaited.found >= usize::from(awaited.replicas));
-    let is_late = clock::steady_ms() >= awaited.until_ms;
-    if enough || is_late || clients.client(gather.client).is_none() {
+    awaited.acked = awaited.acked.max(*count);
+    let (awaited, enough) = (*awaited, awaited.acked >= usize::from(awaited.replicas));
+    let timed_out = clock::monotonic_ms() >= awaited.deadline_ms;
+    if enough || timed_out || clients.client(gather.client).is_none() {
         return false;
     }
-    if awaited.began_on_primary
-        && engine.catalog.follows()
+    if awaited.started_on_primary
+        && engine.catalog.has_active_source()
         && let Some(client) = clients.client(gather.client)
     {
         client.complete(gather.seq, false, &mut |out| encode_error(&DEMOTED, out));
         client.is_demoted = true;
         return true;
     }
-    let (to, purpose) = ((gather.client, gather.seq), Purpose::Copies(awaited));
+    let (to, continuation) = ((gather.client, gather.seq), Continuation::Acks(awaited));
     let written = clients
         .client(gather.client)
         .map(|one| one.forwarding.written.clone());
-    let question = (
+    let core_request = (
         engine.layout.raft_core,
-        Question::Copies(awaited, written.unwrap_or_default(), round_ms(&awaited)),
+        CoreRequest::Acks(awaited, written.unwrap_or_default(), round_ms(&awaited)),
     );
     engine
-        .gathers
-        .scatter(&mut engine.out.mail, to, purpose, [question]);
+        .scatter_gather
+        .scatter(&mut engine.outbox.mail, to, continuation, [core_request]);
     true
 }
 
-impl Awaited {
+impl ReplicaWait {
     /// What WAIT or WAITAOF answer with what was found.
     pub(in crate::node) fn reply(&self) -> Reply<'static> {
-        let others = Reply::count(self.found);
+        let others = Reply::count(self.acked);
         match self.on_disk {
             true => Reply::Array(vec![Reply::Int(1), others]),
             false => others,

@@ -1,12 +1,12 @@
 //! Writes: into the turn's batch.
 
 use crate::client::{Client, Flow, Request, write_command};
-use crate::command::{Group, KEEP, Spec, brings_new, durability_floor, mutation};
+use crate::command::{CACHE_SCRIPT, Group, Spec, durability_floor, has_uncached_script, mutation};
 use crate::config::Durability;
 use crate::error::Unavailable;
 use crate::node::core::engine::Engine;
-use crate::node::order::submission::nobodys;
-use crate::node::raft_status::Authority;
+use crate::node::order::submission::internal_caller;
+use crate::node::raft_status::RaftRole;
 use crate::pubsub::Scripts;
 use crate::resp::Args;
 use crate::shard::Caller;
@@ -23,14 +23,15 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_room() || client.has_remote() {
+        if !self.has_capacity() || client.has_remote() {
             return Flow::Wait;
         }
         let slot = match self.target(spec, args) {
             Target::One(slot, _) => slot,
             Target::Many => mutation::MANY,
         };
-        if spec.group == Group::Scripting && !self.take_census(client, id, Scripts::One(spec, args))
+        if spec.group == Group::Scripting
+            && !self.count_subscribers(client, id, Scripts::One(spec, args))
         {
             return Flow::Wait;
         }
@@ -49,7 +50,7 @@ impl Engine {
         durability: Option<Durability>,
     ) {
         if self.writes.would_overflow(args.extent()) {
-            self.hand_over();
+            self.submit_batch();
         }
         let level = self.write_level(command, durability);
         let Some(all) = self.batch_for(level) else {
@@ -72,7 +73,7 @@ impl Engine {
                 let start = commands.len();
                 write_command(client, &self.catalog, commands, (command, slot, db), args);
                 if is_memory_full {
-                    mutation::note_memory_full(&mut commands[start..]);
+                    mutation::set_memory_full(&mut commands[start..]);
                 }
             });
     }
@@ -94,34 +95,35 @@ impl Engine {
     /// `None` where it is known that the leader would refuse it.
     #[inline]
     pub(in crate::node) fn batch_for(&mut self, level: Durability) -> Option<bool> {
-        let all = level == Durability::All && self.stand.standing.authority != Authority::Alone;
-        (all == self.writes.is_at_all() || self.begin_batch(all)).then_some(all)
+        let all = level == Durability::All && self.status.raft.role != RaftRole::Standalone;
+        (all == self.writes.requires_all_voters() || self.start_batch(all)).then_some(all)
     }
 
     /// Begins a batch of writes whose replies wait for every voter, or one of writes whose do not:
     /// the leader may refuse the former. False where it is known that it would.
     #[cold]
-    fn begin_batch(&mut self, all: bool) -> bool {
-        if all && self.stand.troubles.voters_missing {
+    fn start_batch(&mut self, all: bool) -> bool {
+        if all && self.status.degraded.voters_missing {
             return false;
         }
         if self.writes.has_writes() {
-            self.hand_over();
+            self.submit_batch();
         }
-        self.writes.set_at_all(all);
+        self.writes.set_requires_all_voters(all);
         true
     }
 
     /// Has every shard keep a script that comes with a read, so that `EVALSHA_RO` finds it later.
     /// Returns whether it added a command to the batch for that.
     #[cold]
-    pub(super) fn keep_script(&mut self, spec: &Spec, args: Args<'_>) -> bool {
-        let is_new = self.has_room() && brings_new(&self.catalog, spec, args);
+    pub(super) fn cache_script(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+        let is_new = self.has_capacity() && has_uncached_script(&self.catalog, spec, args);
         if is_new {
-            self.writes.push(nobodys(self.core), false, |commands| {
-                let body = args.get(1);
-                mutation::write_slices(commands, KEEP, mutation::MANY, 0, &[body]);
-            });
+            self.writes
+                .push(internal_caller(self.core), false, |commands| {
+                    let body = args.get(1);
+                    mutation::write_slices(commands, CACHE_SCRIPT, mutation::MANY, 0, &[body]);
+                });
         }
         is_new
     }

@@ -7,9 +7,9 @@ const BACKLOG: Backlog = Backlog {
     ttl_ms: Some(1000),
 };
 
-fn asked(onward: Option<(String, u64)>) -> Asked {
-    Asked {
-        onward,
+fn request(resume_from: Option<(String, u64)>) -> StreamRequest {
+    StreamRequest {
+        resume_from,
         address: "here".into(),
         port: 1,
         knows_offsets: true,
@@ -37,21 +37,21 @@ fn stream(limit: u64) -> Stream {
     let words: Vec<String> = limit.split(' ').map(String::from).collect();
     let limits = crate::config::OutputLimits::default().with(&words);
     stream.tick(BACKLOG, limits.unwrap().replica, 0);
-    stream.begin_anew();
+    stream.reset();
     stream
 }
 
 #[test]
-fn a_replica_begins_where_its_checkpoint_does_and_goes_on_where_it_was() {
+fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
     let stream = stream(1000);
-    let (first, goes_on) = stream.attach(asked(None), 0);
-    assert!(!goes_on && take(&first).is_empty());
+    let (first, is_partial) = stream.attach(request(None), 0);
+    assert!(!is_partial && take(&first).is_empty());
     stream.append(piece("before", 5, true));
     stream.append(piece("behind", 6, false));
-    let (id, offset) = first.begin_at(5).unwrap();
+    let (id, offset) = first.start_at(5).unwrap();
     assert_eq!((id.len(), offset), (40, 6));
     assert!(!first.has_checkpoint());
-    first.loads(0);
+    first.snapshot_sent(0);
     assert!(first.has_checkpoint() && take(&first).is_empty() && stream.waiting().is_empty());
     first.acknowledge(6, 0);
     assert_eq!(stream.waiting(), [(0, 7)]);
@@ -72,41 +72,41 @@ fn a_replica_begins_where_its_checkpoint_does_and_goes_on_where_it_was() {
     // The connection is cut. What it has missed is still there, and it asks for the next byte.
     drop(first);
     stream.append(piece("more", 7, false));
-    let (again, goes_on) = stream.attach(asked(Some((id.clone(), 27))), 0);
-    assert!(goes_on);
+    let (again, is_partial) = stream.attach(request(Some((id.clone(), 27))), 0);
+    assert!(is_partial);
     assert_eq!(take(&again), "more");
     drop(again);
     for (other, next) in [("other", 27), (&id, 99), (&id, 0)] {
-        let (_, goes_on) = stream.attach(asked(Some((other.into(), next))), 0);
-        assert!(!goes_on, "{other} {next}");
+        let (_, is_partial) = stream.attach(request(Some((other.into(), next))), 0);
+        assert!(!is_partial, "{other} {next}");
     }
     // Blocks go as a whole.
     for index in 8..12 {
-        let much = "x".repeat(STREAM_BLOCK_BYTES);
-        stream.append(piece(&much, index, false));
+        let block = "x".repeat(BACKLOG_BLOCK_BYTES);
+        stream.append(piece(&block, index, false));
     }
-    assert!(!stream.attach(asked(Some((id, 27))), 0).1);
+    assert!(!stream.attach(request(Some((id, 27))), 0).1);
 }
 
 #[test]
-fn who_is_slow_is_cut_off_and_nothing_is_kept_for_him() {
-    let stream = stream(3 * STREAM_BLOCK_BYTES as u64);
-    let (slow, _) = stream.attach(asked(None), 0);
-    let much = "x".repeat(STREAM_BLOCK_BYTES);
+fn a_slow_replica_is_disconnected_and_its_data_released() {
+    let stream = stream(3 * BACKLOG_BLOCK_BYTES as u64);
+    let (slow, _) = stream.attach(request(None), 0);
+    let block = "x".repeat(BACKLOG_BLOCK_BYTES);
     // Before its checkpoint begins, it needs nothing of that.
     for index in 1..9 {
-        stream.append(piece(&much, index, index == 8));
+        stream.append(piece(&block, index, index == 8));
     }
-    assert!(slow.begin_at(8).is_some());
+    assert!(slow.start_at(8).is_some());
     for index in 9..12 {
-        stream.append(piece(&much, index, false));
+        stream.append(piece(&block, index, false));
     }
-    assert!(!slow.is_cut_off());
+    assert!(!slow.is_disconnected());
     assert_eq!(stream.0.state.lock().blocks.len(), 3);
     stream.append(piece("x", 12, false));
-    assert!(slow.is_cut_off() && stream.views(0, 0).is_empty());
+    assert!(slow.is_disconnected() && stream.views(0, 0).is_empty());
     assert_eq!(stream.0.state.lock().blocks.len(), 2);
-    assert!(slow.begin_at(8).is_none());
+    assert!(slow.start_at(8).is_none());
     drop(slow);
     // Nobody comes for long.
     let limit = stream.0.state.lock().limit;

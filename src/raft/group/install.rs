@@ -7,7 +7,7 @@ use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use openraft::storage::Snapshot;
 
 use super::Group;
-use super::serve::unanswered;
+use super::serve::to_io_error;
 use crate::log::Position;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
@@ -24,7 +24,7 @@ impl Group {
     /// # Errors
     /// It could not be received: nothing has changed, the sender may try again. Or the group has
     /// stopped.
-    pub(in crate::raft) async fn answer_install(
+    pub(in crate::raft) async fn handle_install(
         &self,
         vote: Vote,
         checkpoint: Checkpoint,
@@ -39,7 +39,7 @@ impl Group {
         let snapshot = if wanted {
             let received = CheckpointMeta {
                 position: meta.last_log_id.map(Position::from).unwrap_or_default(),
-                membership: codec::encode_kept(&meta.last_membership),
+                membership: codec::encode_stored_membership(&meta.last_membership),
             };
             self.applier.receive(received, snapshot).await?
         } else {
@@ -51,7 +51,7 @@ impl Group {
         }
         let checkpoint = Snapshot { meta, snapshot };
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::InstallInBackground) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::InstallInBackground) {
             let raft = self.raft.clone();
             crate::rt::spawn(
                 async move { drop(raft.install_full_snapshot(vote, checkpoint).await) },
@@ -59,16 +59,16 @@ impl Group {
             return Ok(SnapshotResponse::new(vote));
         }
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
-        let answer = installed.map_err(unanswered)?;
-        hide_later_group(vote, answer.vote)?;
+        let response = installed.map_err(to_io_error)?;
+        hide_later_group(vote, response.vote)?;
         // openraft answers at once if it knows these entries to be committed, even while they are
         // being written. The leader would count this node for `all` and `WAIT`.
-        if answer.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
+        if response.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
             return Err(io::Error::other(
                 "the checkpoint's entries are not durable yet",
             ));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Truncates the log from the index of `last` on, if it has a different entry there.
@@ -79,7 +79,7 @@ impl Group {
         let local = self
             .raft
             .with_raft_state(move |state| state.log_ids.get(last.index));
-        let local = local.await.map_err(unanswered)?;
+        let local = local.await.map_err(to_io_error)?;
         if local.is_some_and(|local| local != last) {
             let probe = AppendEntriesRequest {
                 vote,
@@ -87,7 +87,7 @@ impl Group {
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            self.raft.append_entries(probe).await.map_err(unanswered)?;
+            self.raft.append_entries(probe).await.map_err(to_io_error)?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, Types};
 
-use super::vote_state::Changing;
+use super::vote_state::ChangeGuard;
 use super::{Group, Member};
 
 /// Why a change of membership was not made.
@@ -29,7 +29,7 @@ pub enum ChangeError {
     /// It cannot be made as things stand; the text says why. Nothing was done.
     Invalid(String),
     /// Something that it needs did not happen in time; the text says what. It may be tried again.
-    Late(String),
+    Timeout(String),
     /// As for a proposal: refused, or uncertain.
     Unavailable(Unavailable),
 }
@@ -37,27 +37,27 @@ pub enum ChangeError {
 impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ChangeError::Invalid(why) => write!(f, "ERR {why}"),
-            ChangeError::Late(why) => write!(f, "TRYAGAIN {why}"),
-            ChangeError::Unavailable(why) => why.fmt(f),
+            ChangeError::Invalid(reason) => write!(f, "ERR {reason}"),
+            ChangeError::Timeout(reason) => write!(f, "TRYAGAIN {reason}"),
+            ChangeError::Unavailable(reason) => reason.fmt(f),
         }
     }
 }
 
 impl From<Unavailable> for ChangeError {
-    fn from(why: Unavailable) -> Self {
-        ChangeError::Unavailable(why)
+    fn from(reason: Unavailable) -> Self {
+        ChangeError::Unavailable(reason)
     }
 }
 
-pub(super) fn invalid<T>(why: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Invalid(why.into()))
+pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
+    Err(ChangeError::Invalid(reason.into()))
 }
 
 type Changes = ChangeMembers<u64, Node>;
 
 /// Why these cannot be the voters of a group: where witnesses are more than half of them, too few have data.
-pub fn refuse_witnesses(voters: &[Member]) -> Option<String> {
+pub fn too_many_witnesses(voters: &[Member]) -> Option<String> {
     let witnesses = voters.iter().filter(|one| one.is_witness).count();
     let others = voters.len() - witnesses;
     (witnesses > others).then(|| {
@@ -75,8 +75,8 @@ impl Group {
     /// # Errors
     /// [`ChangeError::Invalid`] where this node belongs to a group already or is not among them.
     pub async fn initialize(&self, voters: &[Member]) -> Result<(), ChangeError> {
-        if let Some(why) = refuse_witnesses(voters) {
-            return invalid(why);
+        if let Some(reason) = too_many_witnesses(voters) {
+            return invalid(reason);
         }
         let nodes = voters.iter().map(|member| (member.id, Node::from(member)));
         let nodes: BTreeMap<u64, Node> = nodes.collect();
@@ -88,7 +88,7 @@ impl Group {
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                 invalid("this node is not among the initial voters")
             }
-            Err(RaftError::Fatal(fatal)) => Err(self.explain(&fatal).into()),
+            Err(RaftError::Fatal(fatal)) => Err(self.map_fatal(&fatal).into()),
         }
     }
 
@@ -99,12 +99,12 @@ impl Group {
     /// [`ChangeError::Invalid`] where the id is a member's at another address, or the address
     /// another member's.
     pub async fn add_learner(&self, member: Member) -> Result<(), ChangeError> {
-        let _changing = self.begin_change().await?;
-        let members = self.members_now();
+        let _guard = self.start_change().await?;
+        let members = self.current_membership();
         match members.get_node(&member.id) {
             Some(known) if known.addr == member.address => return self.confirm(&members).await,
             Some(known) => return invalid(format!("node {} is at {}", member.id, known.addr)),
-            None => refuse_taken(&members, &member)?,
+            None => check_address_free(&members, &member)?,
         }
         let node = Node::from(&member);
         self.change(Changes::AddNodes([(member.id, node)].into()))
@@ -117,16 +117,16 @@ impl Group {
     /// # Errors
     /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if `old` is leaving for a new group, which replaces it.
     pub async fn supersede(&self, old: u64, member: Member) -> Result<(), ChangeError> {
-        let changing = self.begin_change().await?;
-        let members = self.members_now();
-        refuse_leaving(&members, old)?;
+        let guard = self.start_change().await?;
+        let members = self.current_membership();
+        check_not_leaving(&members, old)?;
         if let Some(known) = members.get_node(&member.id) {
             return invalid(format!("node {} is at {}", member.id, known.addr));
         }
         if at_address(&members, &member) != Some(old) {
             return invalid(format!("node {old} is not at {}", member.address));
         }
-        self.take_vote(old, &changing).await?;
+        self.demote_locked(old, &guard).await?;
         self.change(Changes::Batch(vec![
             Changes::RemoveNodes([old].into()),
             Changes::AddNodes([(member.id, Node::from(&member))].into()),
@@ -137,7 +137,7 @@ impl Group {
     /// Makes a learner a voter once it has nearly all of the log. Does nothing to a voter.
     ///
     /// # Errors
-    /// [`ChangeError::Late`] where it has not caught up within a minute, or the voters that can be
+    /// [`ChangeError::Timeout`] where it has not caught up within a minute, or the voters that can be
     /// reached would be no quorum; [`ChangeError::Invalid`] where it is no member, or too many would be
     /// witnesses.
     pub async fn promote(&self, id: u64) -> Result<(), ChangeError> {
@@ -148,24 +148,24 @@ impl Group {
     pub(in crate::raft) async fn promote_within(
         &self,
         id: u64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), ChangeError> {
-        self.refuse_elsewhere()?;
-        if self.members_now().get_node(&id).is_none() {
+        self.require_leader()?;
+        if self.current_membership().get_node(&id).is_none() {
             return invalid(format!("node {id} is not a member"));
         }
-        refuse_leaving(&self.members_now(), id)?;
+        check_not_leaving(&self.current_membership(), id)?;
         // Others may change the membership while this one waits.
-        self.wait_caught_up(id, patience).await?;
-        let _changing = self.begin_change().await?;
-        let members = self.members_now();
+        self.wait_caught_up(id, timeout).await?;
+        let _guard = self.start_change().await?;
+        let members = self.current_membership();
         if members.voter_ids().any(|voter| voter == id) {
             return self.confirm(&members).await;
         }
-        refuse_leaving(&members, id)?;
+        check_not_leaving(&members, id)?;
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
-        refuse_few_with_data(&members, &voters)?;
-        self.refuse_lost_quorum(voters).await?;
+        check_witness_ratio(&members, &voters)?;
+        self.require_reachable_quorum(voters).await?;
         self.change(Changes::AddVoterIds([id].into())).await
     }
 
@@ -174,12 +174,12 @@ impl Group {
     ///
     /// # Errors
     /// [`ChangeError::Invalid`] where it is no member or the only voter, or too many of the others would be
-    /// witnesses; [`ChangeError::Late`]
+    /// witnesses; [`ChangeError::Timeout`]
     /// where the voters that can be reached would be no quorum; [`Unavailable::NotLeader`] where it
     /// was the leader: ask the new one.
     pub async fn demote(&self, id: u64) -> Result<(), ChangeError> {
-        let changing = self.begin_change().await?;
-        self.take_vote(id, &changing).await
+        let guard = self.start_change().await?;
+        self.demote_locked(id, &guard).await
     }
 
     /// Removes a node, voter or learner. The leader hands over first. A node that can be reached
@@ -190,9 +190,9 @@ impl Group {
     /// # Errors
     /// As [`demote`](Group::demote).
     pub async fn remove(&self, id: u64) -> Result<(), ChangeError> {
-        let changing = self.begin_change().await?;
-        self.take_vote(id, &changing).await?;
-        self.let_know(id).await?;
+        let guard = self.start_change().await?;
+        self.demote_locked(id, &guard).await?;
+        self.wait_until_informed(id).await?;
         self.change(Changes::RemoveNodes([id].into())).await
     }
 
@@ -202,9 +202,9 @@ impl Group {
     /// # Errors
     /// [`ChangeError::Invalid`] where it is no member; or where it has data and had none, or the other way
     /// round.
-    pub async fn replace(&self, member: Member) -> Result<(), ChangeError> {
-        let _changing = self.begin_change().await?;
-        let members = self.members_now();
+    pub async fn update_member(&self, member: Member) -> Result<(), ChangeError> {
+        let _guard = self.start_change().await?;
+        let members = self.current_membership();
         let Some(known) = members.get_node(&member.id) else {
             return invalid(format!("node {} is not a member", member.id));
         };
@@ -223,10 +223,10 @@ impl Group {
         }
         let mut changed = BTreeMap::from([(member.id, node)]);
         let other = at_address(&members, &member);
-        if let Some((id, there)) = other.and_then(|id| Some((id, members.get_node(&id)?))) {
+        if let Some((id, occupant)) = other.and_then(|id| Some((id, members.get_node(&id)?))) {
             let moved = Node {
                 addr: known.addr.clone(),
-                ..there.clone()
+                ..occupant.clone()
             };
             changed.insert(id, moved);
         }
@@ -235,20 +235,20 @@ impl Group {
 
     /// Takes the one place of who changes the membership, on a leader, and completes what a
     /// failure may have left.
-    pub(super) async fn begin_change(&self) -> Result<Changing, ChangeError> {
-        self.refuse_elsewhere()?;
+    pub(super) async fn start_change(&self) -> Result<ChangeGuard, ChangeError> {
+        self.require_leader()?;
         let busy = Unavailable::Busy("another membership change is in progress");
-        let changing = self.vote_state.begin_change().ok_or(busy)?;
-        if self.members_now().get_joint_config().len() > 1 {
+        let guard = self.vote_state.try_lock_change().ok_or(busy)?;
+        if self.current_membership().get_joint_config().len() > 1 {
             self.complete_joint().await?;
         }
-        Ok(changing)
+        Ok(guard)
     }
 
     /// Refuses what only the leader can do.
-    fn refuse_elsewhere(&self) -> Result<(), Unavailable> {
+    fn require_leader(&self) -> Result<(), Unavailable> {
         if self.stopping.get() || self.failure().is_some() {
-            return Err(self.down());
+            return Err(self.stop_reason());
         }
         match self.raft.as_leader() {
             Ok(_leader) => Ok(()),
@@ -261,8 +261,8 @@ impl Group {
         self.change(Changes::AddVoterIds(BTreeSet::new())).await
     }
 
-    async fn take_vote(&self, id: u64, changing: &Changing) -> Result<(), ChangeError> {
-        let members = self.members_now();
+    async fn demote_locked(&self, id: u64, guard: &ChangeGuard) -> Result<(), ChangeError> {
+        let members = self.current_membership();
         if members.get_node(&id).is_none() {
             return invalid(format!("node {id} is not a member"));
         }
@@ -273,17 +273,17 @@ impl Group {
         if rest.is_empty() {
             return invalid(format!("node {id} is the only voter"));
         }
-        refuse_few_with_data(&members, &rest)?;
+        check_witness_ratio(&members, &rest)?;
         if id == *self.raft.node_id() {
-            let next = self.hand_over(None, changing).await?;
+            let next = self.transfer_locked(None, guard).await?;
             let (leader, address) = (next.id, next.address);
             return Err(Unavailable::NotLeader { leader, address }.into());
         }
-        self.refuse_lost_quorum(rest).await?;
+        self.require_reachable_quorum(rest).await?;
         self.change(Changes::RemoveVoters([id].into())).await
     }
 
-    pub(super) fn members_now(&self) -> Arc<StoredMembership> {
+    pub(super) fn current_membership(&self) -> Arc<StoredMembership> {
         let metrics = self.raft.metrics();
         metrics.borrow_watched().membership_config.clone()
     }
@@ -316,8 +316,8 @@ impl Group {
 
     /// Completes a change that `members` shows as made. An earlier attempt may have left that entry uncommitted.
     async fn confirm(&self, members: &StoredMembership) -> Result<(), ChangeError> {
-        let is_committed = |now: &RaftMetrics<Types>| {
-            (now.committed_membership_config.log_id() == members.log_id()).then_some(())
+        let is_committed = |current: &RaftMetrics<Types>| {
+            (current.committed_membership_config.log_id() == members.log_id()).then_some(())
         };
         let deadline = Instant::now() + self.lease();
         let committed = self.watch_until(deadline, is_committed).await?;
@@ -326,24 +326,24 @@ impl Group {
 
     /// Makes a change, through a joint configuration where votes change.
     pub(super) async fn change(&self, changes: Changes) -> Result<(), ChangeError> {
-        let before = *self.members_now().log_id();
-        let patience = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
+        let before = *self.current_membership().log_id();
+        let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         let change = self.raft.change_membership(changes, true);
-        let refusal = match Glommio::timeout(patience, change).await {
+        let rejection = match Glommio::timeout(timeout, change).await {
             Ok(Ok(_committed)) => return Ok(()),
-            Ok(Err(RaftError::APIError(error))) => refused(&error),
-            Ok(Err(RaftError::Fatal(fatal))) => self.explain(&fatal).into(),
+            Ok(Err(RaftError::APIError(error))) => map_write_error(&error),
+            Ok(Err(RaftError::Fatal(fatal))) => self.map_fatal(&fatal).into(),
             Err(_elapsed) => Unavailable::Uncertain.into(),
         };
         // A joint configuration may be there already, whatever became of the second step.
-        if *self.members_now().log_id() == before {
-            return Err(refusal);
+        if *self.current_membership().log_id() == before {
+            return Err(rejection);
         }
         Err(Unavailable::Uncertain.into())
     }
 }
 
-fn refused(error: &ClientWriteError<Types>) -> ChangeError {
+fn map_write_error(error: &ClientWriteError<Types>) -> ChangeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => types::not_leader(forward).into(),
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain.into(),
@@ -354,20 +354,20 @@ fn refused(error: &ClientWriteError<Types>) -> ChangeError {
     }
 }
 
-fn refuse_few_with_data(
+fn check_witness_ratio(
     members: &StoredMembership,
     voters: &BTreeSet<u64>,
 ) -> Result<(), ChangeError> {
     let voters = voters
         .iter()
         .filter_map(|id| Some(members.get_node(id)?.member(*id)));
-    match refuse_witnesses(&voters.collect::<Vec<_>>()) {
-        Some(why) => invalid(why),
+    match too_many_witnesses(&voters.collect::<Vec<_>>()) {
+        Some(reason) => invalid(reason),
         None => Ok(()),
     }
 }
 
-fn refuse_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError> {
+fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError> {
     match members.get_node(&id).and_then(|node| node.leaves_for) {
         Some(to) => invalid(format!("node {id} is leaving for group {}", to.group)),
         None => Ok(()),
@@ -375,7 +375,7 @@ fn refuse_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError
 }
 
 /// Two members at one address would be one node that votes twice.
-fn refuse_taken(members: &StoredMembership, member: &Member) -> Result<(), ChangeError> {
+fn check_address_free(members: &StoredMembership, member: &Member) -> Result<(), ChangeError> {
     match at_address(members, member) {
         Some(id) => invalid(format!("{} is the address of node {id}", member.address)),
         None => Ok(()),

@@ -20,7 +20,7 @@ pub struct GroupOptions {
     /// The first voters, used only where this node's log is empty; every one of them is given the
     /// same list. Empty: this node waits until a leader adds it, or for
     /// [`initialize`](super::Group::initialize).
-    pub first_voters: Vec<Member>,
+    pub initial_voters: Vec<Member>,
     /// How often a leader tells its followers that it is there; a fifth of it is the period of
     /// the group's clock. It has to be longer than a round trip: a heartbeat that is not answered
     /// before the next one is due does not count. A group of one node has no clock at all.
@@ -40,10 +40,10 @@ pub struct GroupOptions {
 impl GroupOptions {
     /// A member of a cluster, at the default times: the next leader is known half a second to a
     /// second after the last one has fallen silent.
-    pub fn member(node_id: u64, first_voters: Vec<Member>) -> Self {
+    pub fn member(node_id: u64, initial_voters: Vec<Member>) -> Self {
         GroupOptions {
             node_id,
-            first_voters,
+            initial_voters,
             heartbeat_ms: 50,
             election_ms_min: 300,
             election_ms_max: 600,
@@ -62,15 +62,15 @@ impl GroupOptions {
         Duration::from_millis(self.election_ms_max)
     }
 
-    /// `stands` says whether this node stands for election from the start on.
-    pub(super) fn config(&self, stands: bool) -> Result<Arc<Config>, Fatal> {
+    /// `may_campaign` says whether this node stands for election from the start on.
+    pub(super) fn config(&self, may_campaign: bool) -> Result<Arc<Config>, Fatal> {
         let config = Config {
             cluster_name: "quorate".to_string(),
             heartbeat_interval: self.heartbeat_ms,
             heartbeat_min_interval: Some(self.heartbeat_ms),
             election_timeout_min: self.election_ms_min,
             election_timeout_max: self.election_ms_max,
-            enable_elect: stands,
+            enable_elect: may_campaign,
             enable_pre_vote: Some(true),
             // Without it, a leader that has lost its quorum can keep others from electing one.
             quorum_loss_probe_interval: Some(2 * self.election_ms_max + self.election_ms_min),

@@ -39,11 +39,11 @@ impl Group {
     pub async fn leadership_changed(&self, known: Leadership) -> Result<Leadership, Unavailable> {
         let mut server = self.raft.server_metrics();
         loop {
-            let now = self.leadership();
-            if now != known {
-                return Ok(now);
+            let current = self.leadership();
+            if current != known {
+                return Ok(current);
             }
-            server.changed().await.map_err(|_| self.down())?;
+            server.changed().await.map_err(|_| self.stop_reason())?;
         }
     }
 
@@ -80,7 +80,7 @@ impl Group {
             }
             ServerState::Follower | ServerState::Learner => self
                 .vote_state
-                .is_recent(self.vote_state.leader_heard.get()),
+                .is_recent(self.vote_state.last_leader_contact.get()),
             ServerState::Candidate | ServerState::Shutdown => false,
         }
     }
@@ -92,9 +92,13 @@ impl Group {
         if self.is_leader() {
             return Some(0);
         }
-        let hinted = self.vote_state.leader_hint.get().map(|(_, heard)| heard);
-        let heard = self.vote_state.leader_heard.get().max(hinted)?;
-        Some(heard.elapsed().as_millis() as u64)
+        let hinted = self
+            .vote_state
+            .leader_hint
+            .get()
+            .map(|(_, last_contact)| last_contact);
+        let last_contact = self.vote_state.last_leader_contact.get().max(hinted)?;
+        Some(last_contact.elapsed().as_millis() as u64)
     }
 
     /// Whether this node votes and stands for election; kept nowhere, it is the starter's to say.
@@ -103,10 +107,10 @@ impl Group {
     /// below `high`) must not vote before it has caught up with a leader: together with others that
     /// never had them it could elect one that lacks them too. It follows and acknowledges as usual.
     /// Being the only voter is the exception: there is nobody to catch up with.
-    pub fn may_vote(&self, may: bool) {
-        self.vote_state.may_vote.set(may);
+    pub fn may_vote(&self, allowed: bool) {
+        self.vote_state.may_vote.set(allowed);
         self.vote_state.vote_floor.set(None);
-        self.stand_as_allowed();
+        self.update_candidacy();
     }
 
     /// Lets a node that may not vote do so for candidates whose log reaches `end`, and vote as
@@ -160,17 +164,17 @@ impl Group {
 
     /// Whether this node votes as others do, and would take the lead. See
     /// [`may_vote`](Group::may_vote); for a moment after a restart it does not either.
-    pub fn may_answer_votes(&self) -> bool {
-        self.vote_state.votes()
+    pub fn is_voting(&self) -> bool {
+        self.vote_state.is_voting()
     }
 
     /// Lets openraft stand for election, or keeps it from that.
-    pub(super) fn stand_as_allowed(&self) {
-        let would = self.vote_state.votes() && !self.vote_state.is_leaving.get();
-        let stands = would || self.is_sole_voter();
+    pub(super) fn update_candidacy(&self) {
+        let is_willing = self.vote_state.is_voting() && !self.vote_state.is_shutting_down.get();
+        let may_campaign = is_willing || self.is_sole_voter();
         self.raft
             .runtime_config()
-            .elect(stands && !self.vote_state.is_witness);
+            .elect(may_campaign && !self.vote_state.is_witness);
     }
 
     /// Whether no other vote than this node's counts.
@@ -178,10 +182,10 @@ impl Group {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let configs = server.membership_config.get_joint_config();
-        let alone = |config: &std::collections::BTreeSet<u64>| {
+        let is_only_self = |config: &std::collections::BTreeSet<u64>| {
             config.len() == 1 && config.contains(&server.id)
         };
-        !configs.is_empty() && configs.iter().all(alone)
+        !configs.is_empty() && configs.iter().all(is_only_self)
     }
 
     /// How long a leader may count on a quorum that answered.

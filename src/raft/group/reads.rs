@@ -25,7 +25,7 @@ use crate::raft::peers::Mark;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Types};
 
-use super::{Allegiance, Group};
+use super::{CurrentVote, Group};
 
 impl Group {
     /// The index that has to be applied where a linearizable read is served, on this node or on
@@ -49,11 +49,11 @@ impl Group {
     /// As [`read_index`](Group::read_index).
     pub async fn read_index_for(
         &self,
-        said: Option<(u64, Allegiance)>,
+        requester: Option<(u64, CurrentVote)>,
     ) -> Result<u64, Unavailable> {
-        match self.index_alone() {
+        match self.single_node_index() {
             Some(index) => Ok(index),
-            None => self.read_round(said).await,
+            None => self.read_round(requester).await,
         }
     }
 
@@ -69,15 +69,15 @@ impl Group {
     /// run out.
     pub async fn read_lease(&self) -> Result<u64, Unavailable> {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::LeaseNeverExpires)
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaseNeverExpires)
             && self.is_leader()
             && !self.has_quorum()
         {
             return self.applied_index().ok_or(Unavailable::NoLeader);
         }
-        match self.index_alone() {
+        match self.single_node_index() {
             Some(index) => Ok(index),
-            None if self.has_asked_for_a_successor() => self.read_round(None).await,
+            None if self.started_transfer_this_term() => self.read_round(None).await,
             None if !self.holds_lease() => Err(Unavailable::NoLeader),
             None => self.linearize(ReadPolicy::LeaseRead).await,
         }
@@ -98,18 +98,18 @@ impl Group {
         if self.applied_index() >= Some(index) {
             return Ok(());
         }
-        let applied = |now: &RaftMetrics<Types>| {
-            let applied = now.last_applied.map(|id| id.index);
+        let applied = |current: &RaftMetrics<Types>| {
+            let applied = current.last_applied.map(|id| id.index);
             (applied >= Some(index)).then_some(())
         };
-        let behind = Unavailable::Busy("timed out waiting for this node to catch up");
-        self.watch_until(deadline, applied).await?.ok_or(behind)
+        let timed_out = Unavailable::Busy("timed out waiting for this node to catch up");
+        self.watch_until(deadline, applied).await?.ok_or(timed_out)
     }
 
     /// Whether a quorum has promised, to this node, to grant nobody else a vote yet.
     fn holds_lease(&self) -> bool {
-        let answered = &self.vote_state.answered;
-        self.is_quorum(|voter| self.vote_state.is_promised(answered.at(voter)))
+        let acks = &self.vote_state.acks;
+        self.is_quorum(|voter| self.vote_state.is_promised(acks.last_acked(voter)))
     }
 
     /// A round to a quorum, held to this node's own account of what was answered: openraft begins
@@ -119,30 +119,30 @@ impl Group {
     /// A quorum of which each has obeyed this node since the call had elected nobody else by then.
     ///
     /// [`Answered`]: crate::raft::peers::Answered
-    async fn read_round(&self, said: Option<(u64, Allegiance)>) -> Result<u64, Unavailable> {
-        if let Some(index) = self.quick_round(said).await {
+    async fn read_round(&self, requester: Option<(u64, CurrentVote)>) -> Result<u64, Unavailable> {
+        if let Some(index) = self.quick_round(requester).await {
             return Ok(index);
         }
-        let mark = self.vote_state.answered.mark();
+        let mark = self.vote_state.acks.mark();
         let deadline = Instant::now() + self.lease();
         let index = self.linearize(ReadPolicy::ReadIndex).await?;
         if !self.is_confirmed(mark) {
-            let confirmed = Glommio::by(deadline, self.confirmed(mark));
+            let confirmed = Glommio::with_deadline(deadline, self.wait_confirmed(mark));
             confirmed.await.unwrap_or(Err(Unavailable::NoLeader))?;
         }
         Ok(index)
     }
 
-    async fn confirmed(&self, mark: Mark) -> Result<(), Unavailable> {
-        let mut news = self.vote_state.answered.news();
+    async fn wait_confirmed(&self, mark: Mark) -> Result<(), Unavailable> {
+        let mut updates = self.vote_state.acks.subscribe();
         let mut server = self.raft.server_metrics();
         while !self.is_confirmed(mark) {
             if !self.is_leader() {
                 return Err(Unavailable::NoLeader);
             }
-            let (answer, change) = (pin!(news.next()), pin!(server.changed()));
-            if let Either::Right((Err(_stopped), _)) = select(answer, change).await {
-                return Err(self.down());
+            let (ack, change) = (pin!(updates.next()), pin!(server.changed()));
+            if let Either::Right((Err(_stopped), _)) = select(ack, change).await {
+                return Err(self.stop_reason());
             }
         }
         Ok(())
@@ -151,11 +151,11 @@ impl Group {
     /// Whether a quorum has obeyed what was sent behind `mark`.
     fn is_confirmed(&self, mark: Mark) -> bool {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::BelieveOldAnswers) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
             return true;
         }
-        let answered = &self.vote_state.answered;
-        self.is_quorum(|voter| answered.is_behind(voter, mark))
+        let acks = &self.vote_state.acks;
+        self.is_quorum(|voter| acks.has_acked_after(voter, mark))
     }
 
     /// Whether those voters of whom `counts` holds are a quorum together with this node.
@@ -169,8 +169,8 @@ impl Group {
         !configs.is_empty() && configs.iter().all(is_quorum)
     }
 
-    pub(super) fn has_asked_for_a_successor(&self) -> bool {
-        self.vote_state.gave_up_lease_in.get() == self.standing().term
+    pub(super) fn started_transfer_this_term(&self) -> bool {
+        self.vote_state.transfer_term.get() == self.status().term
     }
 
     pub(super) async fn linearize(&self, policy: ReadPolicy) -> Result<u64, Unavailable> {
@@ -179,7 +179,7 @@ impl Group {
         }
         let linearizer = self.raft.get_read_linearizer(policy).await;
         let linearizer = linearizer.map_err(|error| match error {
-            RaftError::Fatal(fatal) => self.explain(&fatal),
+            RaftError::Fatal(fatal) => self.map_fatal(&fatal),
             RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
                 types::not_leader(&forward)
             }
@@ -190,15 +190,15 @@ impl Group {
 
     /// The index to read at where nobody else can have acknowledged a write: this node is the only
     /// one of the group, leads, and has applied an entry of its own term, so everything before it.
-    fn index_alone(&self) -> Option<u64> {
+    fn single_node_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let alone = metrics.membership_config.nodes().count() == 1
+        let is_single_node = metrics.membership_config.nodes().count() == 1
             && metrics.membership_config.voter_ids().eq([metrics.id]);
         let applied = metrics.last_applied?;
         let serves = metrics.running_state.is_ok() && metrics.state.is_leader();
-        let own = applied.leader_id.term == metrics.current_term;
-        (alone && serves && own).then_some(applied.index)
+        let in_current_term = applied.leader_id.term == metrics.current_term;
+        (is_single_node && serves && in_current_term).then_some(applied.index)
     }
 
     /// What `ready` makes of the group's standing, as soon as it makes anything of it; `None` where
@@ -217,9 +217,9 @@ impl Group {
                 metrics.changed().await?;
             }
         };
-        match Glommio::by(deadline, watched).await {
+        match Glommio::with_deadline(deadline, watched).await {
             Ok(Ok(value)) => Ok(Some(value)),
-            Ok(Err::<T, openraft_rt::watch::RecvError>(_stopped)) => Err(self.down()),
+            Ok(Err::<T, openraft_rt::watch::RecvError>(_stopped)) => Err(self.stop_reason()),
             Err(_elapsed) => Ok(None),
         }
     }
@@ -229,11 +229,11 @@ impl Group {
     ///
     /// # Errors
     /// Where the group stopped before.
-    pub(super) async fn rest_until(&self, deadline: Instant) -> Result<(), Unavailable> {
+    pub(super) async fn sleep_until(&self, deadline: Instant) -> Result<(), Unavailable> {
         let mut server = self.raft.server_metrics();
         let stopped = async { while server.changed().await.is_ok() {} };
-        match Glommio::by(deadline, stopped).await {
-            Ok(()) => Err(self.down()),
+        match Glommio::with_deadline(deadline, stopped).await {
+            Ok(()) => Err(self.stop_reason()),
             Err(_elapsed) => Ok(()),
         }
     }

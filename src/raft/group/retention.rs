@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
-use crate::limits::{CHECKPOINT_KNOWN_MS_MAX, FOLLOWER_HEARD_LEASES, LAGGING_CHECKPOINTS_MAX};
+use crate::limits::{
+    CHECKPOINT_REGISTER_TIMEOUT_MS, FOLLOWER_REACHABLE_LEASES, LAGGING_CHECKPOINTS_MAX,
+};
 use crate::raft::types::Types;
 use crate::rt;
 
@@ -36,7 +38,7 @@ pub(super) struct Retention {
 
 /// A complete checkpoint, as far as the log before it goes.
 #[derive(Debug, Clone, Copy)]
-struct Completed {
+struct PurgeBounds {
     /// Where it ends.
     index: u64,
     /// Up to here the log goes, whoever lacks it.
@@ -47,7 +49,7 @@ struct Completed {
 
 impl Retention {
     /// A checkpoint that ends at `index` is complete.
-    fn complete(&self, index: u64) -> Completed {
+    fn complete(&self, index: u64) -> PurgeBounds {
         let mut ends = self.ends.borrow_mut();
         // Another one of the same state leaves nobody further behind.
         if ends.back() != Some(&index) {
@@ -59,14 +61,14 @@ impl Retention {
         };
         let number = self.completed.get() + 1;
         self.completed.set(number);
-        Completed {
+        PurgeBounds {
             index,
             floor,
             number,
         }
     }
 
-    fn is_newest(&self, one: Completed) -> bool {
+    fn is_newest(&self, one: PurgeBounds) -> bool {
         self.completed.get() == one.number
     }
 }
@@ -74,20 +76,20 @@ impl Retention {
 impl Group {
     /// Forgets the log up to `index`, where a checkpoint ends, as far as nobody lacks it: that
     /// is done after this resolves.
-    pub(super) async fn forget_log(&self, index: u64) {
+    pub(super) async fn start_purge(&self, index: u64) {
         let completed = self.vote_state.retention.complete(index);
         self.await_known(index).await;
         let group = self.clone();
-        rt::spawn(async move { group.forget_before(completed).await });
+        rt::spawn(async move { group.purge_gradually(completed).await });
     }
 
     /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`: it purges nothing beyond.
     async fn await_known(&self, index: u64) {
-        let known = |now: &RaftMetrics<Types>| {
-            let end = now.snapshot.as_ref().map(|end| end.index);
+        let known = |current: &RaftMetrics<Types>| {
+            let end = current.snapshot.as_ref().map(|end| end.index);
             (end >= Some(index)).then_some(())
         };
-        let deadline = Instant::now() + Duration::from_millis(CHECKPOINT_KNOWN_MS_MAX);
+        let deadline = Instant::now() + Duration::from_millis(CHECKPOINT_REGISTER_TIMEOUT_MS);
         self.watch_until(deadline, known).await.ok();
     }
 
@@ -127,8 +129,9 @@ impl Group {
             self.raft.trigger().snapshot().await.ok()?;
             self.await_known(index).await;
             self.raft.trigger().purge_log(index).await.ok()?;
-            let purged = |now: &RaftMetrics<Types>| now.purged.map(|purged| purged.index);
-            let is_done = |now: &RaftMetrics<Types>| (purged(now) >= Some(index)).then_some(());
+            let purged = |current: &RaftMetrics<Types>| current.purged.map(|purged| purged.index);
+            let is_done =
+                |current: &RaftMetrics<Types>| (purged(current) >= Some(index)).then_some(());
             let deadline = Instant::now() + self.lease();
             self.watch_until(deadline, is_done).await.ok()?;
             let known = purged(&self.raft.metrics().borrow_watched());
@@ -146,32 +149,34 @@ impl Group {
 
     /// Forgets more and more of the log that a checkpoint covers, as followers come to have it or go
     /// away, until another checkpoint is complete.
-    async fn forget_before(&self, checkpoint: Completed) {
-        let Completed { index, floor, .. } = checkpoint;
+    async fn purge_gradually(&self, checkpoint: PurgeBounds) {
+        let PurgeBounds { index, floor, .. } = checkpoint;
         let is_newest = || self.vote_state.retention.is_newest(checkpoint);
-        let mut gone = 0;
+        let mut purged = 0;
         while is_newest() && !self.stopping.get() {
-            let upto = index.min(self.needed_behind()).max(floor);
+            let upto = index.min(self.min_matched_index()).max(floor);
             // A group that stopped meanwhile forgets nothing; the checkpoint stands all the same.
-            if upto > gone && self.raft.trigger().purge_log(upto).await.is_err() {
+            if upto > purged && self.raft.trigger().purge_log(upto).await.is_err() {
                 return;
             }
-            gone = upto.max(gone);
-            let again = Instant::now() + self.lease();
-            if gone >= index || self.rest_until(again).await.is_err() {
+            purged = upto.max(purged);
+            let next_check = Instant::now() + self.lease();
+            if purged >= index || self.sleep_until(next_check).await.is_err() {
                 return;
             }
         }
     }
 
     /// What every follower that can be reached has; without end where there is none.
-    fn needed_behind(&self) -> u64 {
-        let heard = self.lease() * FOLLOWER_HEARD_LEASES;
+    fn min_matched_index(&self) -> u64 {
+        let timeout = self.lease() * FOLLOWER_REACHABLE_LEASES;
         let is_reachable =
-            |answered: Option<Instant>| answered.is_some_and(|at| at.elapsed() < heard);
-        let copies = self.copies().unwrap_or_default();
-        let reachable = copies.iter().filter(|copy| is_reachable(copy.answered));
-        let matched = reachable.map(|copy| copy.matched_index.unwrap_or(0));
+            |last_acked: Option<Instant>| last_acked.is_some_and(|at| at.elapsed() < timeout);
+        let progress = self.progress().unwrap_or_default();
+        let reachable = progress
+            .iter()
+            .filter(|member| is_reachable(member.last_acked));
+        let matched = reachable.map(|member| member.matched_index.unwrap_or(0));
         matched.min().unwrap_or(u64::MAX)
     }
 }
@@ -181,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_keeps_more_than_some_checkpoints() {
+    fn retention_is_limited_to_a_few_checkpoints() {
         let retention = Retention::default();
         let floor = |end| retention.complete(end).floor;
         let floors: Vec<u64> = (1..=8).map(|end| floor(end * 10)).collect();
@@ -189,9 +194,9 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_of_the_same_state_take_nothing_from_who_lags() {
+    fn repeated_checkpoints_at_one_index_do_not_raise_the_floor() {
         let retention = Retention::default();
-        let all: Vec<Completed> = (0..9).map(|_| retention.complete(10)).collect();
+        let all: Vec<PurgeBounds> = (0..9).map(|_| retention.complete(10)).collect();
         assert!(all.iter().all(|one| one.floor == 0), "{all:?}");
         // One task at a time forgets, also where the end is the same.
         let newest = all.iter().filter(|one| retention.is_newest(**one));

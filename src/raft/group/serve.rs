@@ -18,40 +18,40 @@ use super::split::FORK_POLL;
 
 impl Group {
     /// Entries, or a heartbeat, of a leader.
-    pub(in crate::raft) async fn answer_append(
+    pub(in crate::raft) async fn handle_append(
         &self,
         mut request: AppendEntriesRequest<Types>,
     ) -> io::Result<AppendEntriesResponse<Types>> {
         let vote = request.vote;
         // openraft notes the commit index even of a request that it rejects, and would pass the old group's on.
-        if let Some(own) = self.voters.saved_vote() {
-            hide_later_group(vote, own)?;
+        if let Some(local_vote) = self.voters.saved_vote() {
+            hide_later_group(vote, local_vote)?;
         }
         self.reject_if_diverged(&request)?;
         let stopped_at = self.stop_at_split(&mut request);
         if self.pending.is_blocked() {
-            self.note_leader_hint(vote);
+            self.record_leader_hint(vote);
             self.reject_if_stuck()?;
         }
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
-        let answer = self.raft.append_entries(self.defer_commit(request)).await;
-        let answer = answer.map_err(unanswered)?;
-        if let (AppendEntriesResponse::Success, Some(last)) = (&answer, last) {
+        let response = self.raft.append_entries(self.defer_commit(request)).await;
+        let response = response.map_err(to_io_error)?;
+        if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
             #[cfg(feature = "sim")]
-            crate::raft::probe::report_answer(vote, Some(last));
+            crate::raft::probe::report_ack(vote, Some(last));
             self.assert_written(vote, last);
         }
-        match answer {
-            AppendEntriesResponse::HigherVote(own) => hide_later_group(vote, own)?,
-            _ => self.hear_leader(),
+        match response {
+            AppendEntriesResponse::HigherVote(local_vote) => hide_later_group(vote, local_vote)?,
+            _ => self.record_leader_contact(),
         }
-        if stopped_at.is_some() && matches!(answer, AppendEntriesResponse::Success) {
+        if stopped_at.is_some() && matches!(response, AppendEntriesResponse::Success) {
             // The leader sends the rest again at once, until the split is committed.
             crate::rt::sleep(FORK_POLL).await;
             return Ok(AppendEntriesResponse::PartialSuccess(stopped_at));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Refuses entries that would replace applied ones. A learner meets them if it has outlived a crash in which all
@@ -66,18 +66,18 @@ impl Group {
         if !known.any(|id| id > committed) {
             return Ok(());
         }
-        let why = "this node has applied entries that the voters lost in a crash: restart it with an empty directory";
+        let reason = "this node has applied entries that the voters lost in a crash: restart it with an empty directory";
         if !self.vote_state.has_diverged.replace(true) {
-            tracing::error!("{why}");
+            tracing::error!("{reason}");
         }
-        Err(io::Error::other(why))
+        Err(io::Error::other(reason))
     }
 
     /// Nothing is acknowledged to the leader of `vote` that storage has not completed.
     fn assert_written(&self, vote: Vote, last: LogId) {
         // The simulator has to find this one without the assertion.
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::VoteOvertakesAppends) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::VoteOvertakesAppends) {
             return;
         }
         assert!(
@@ -95,72 +95,74 @@ impl Group {
     ///
     /// # Errors
     /// Where there is to be no answer.
-    pub(in crate::raft) async fn answer_vote(
+    pub(in crate::raft) async fn handle_vote(
         &self,
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
         self.fork_for(&request).await?;
-        self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
+        self.check_may_vote(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
         let candidate = request.vote;
-        let answer = self.raft.vote(request).await.map_err(unanswered)?;
-        hide_later_group(candidate, answer.vote)?;
+        let response = self.raft.vote(request).await.map_err(to_io_error)?;
+        hide_later_group(candidate, response.vote)?;
         #[cfg(feature = "sim")]
-        if answer.vote_granted {
-            crate::raft::probe::report_answer(answer.vote, None);
+        if response.vote_granted {
+            crate::raft::probe::report_ack(response.vote, None);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// A future candidate's question whether it would get this node's vote.
     ///
     /// # Errors
     /// Where there is to be no answer.
-    pub(in crate::raft) async fn answer_pre_vote(
+    pub(in crate::raft) async fn handle_pre_vote(
         &self,
         request: VoteRequest<Types>,
     ) -> io::Result<VoteResponse<Types>> {
         self.fork_for(&request).await?;
-        self.refuse_votes(self.vote_state.votes_for(request.last_log_id))?;
+        self.check_may_vote(self.vote_state.votes_for(request.last_log_id))?;
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::vote_request(request);
         let candidate = request.vote;
-        let answer = self.raft.pre_vote(request).await.map_err(unanswered)?;
-        hide_later_group(candidate, answer.vote)?;
-        Ok(answer)
+        let response = self.raft.pre_vote(request).await.map_err(to_io_error)?;
+        hide_later_group(candidate, response.vote)?;
+        Ok(response)
     }
 
     /// A leader's word that it leaves the lead to a node, this one or another.
     ///
     /// # Errors
     /// Where there is to be no answer.
-    pub(in crate::raft) async fn answer_transfer(
+    pub(in crate::raft) async fn handle_transfer(
         &self,
         request: TransferLeaderRequest<Types>,
     ) -> io::Result<TransferLeaderResponse<Types>> {
         self.reject_if_stuck()?;
         if request.to_node_id() == self.raft.node_id() {
-            self.refuse_votes(self.would_lead())?;
+            self.check_may_vote(self.would_lead())?;
         }
-        let answer = self.raft.handle_transfer_leader(request).await;
-        answer.map_err(unanswered)
+        let response = self.raft.handle_transfer_leader(request).await;
+        response.map_err(to_io_error)
     }
 
-    fn refuse_votes(&self, may: bool) -> io::Result<()> {
-        if may {
+    fn check_may_vote(&self, allowed: bool) -> io::Result<()> {
+        if allowed {
             return self.reject_if_stuck();
         }
         Err(io::Error::other("this node is not voting at present"))
     }
 
-    /// A leader was obeyed, as by [`answer_append`](Group::answer_append): for who asks the core
+    /// A leader was obeyed, as by [`handle_append`](Group::handle_append): for who asks the core
     /// itself.
-    pub(in crate::raft) fn hear_leader(&self) {
-        self.vote_state.leader_heard.set(Some(Instant::now()));
+    pub(in crate::raft) fn record_leader_contact(&self) {
+        self.vote_state
+            .last_leader_contact
+            .set(Some(Instant::now()));
     }
 }
 
-pub(super) fn unanswered(error: impl std::fmt::Display) -> io::Error {
+pub(super) fn to_io_error(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }

@@ -32,7 +32,7 @@ pub(super) const FORK_POLL: Duration = Duration::from_millis(2);
 
 /// A member's state during a split.
 #[derive(Default)]
-pub(super) struct Splitting {
+pub(super) struct SplitState {
     /// Every split entry naming this node that its log may hold, with the new group.
     stops: RefCell<Vec<(LogId, u16)>>,
     is_forking: Cell<bool>,
@@ -48,23 +48,26 @@ impl Group {
 
     /// The epoch of this group, by the same membership entry as its id.
     pub fn epoch(&self) -> u32 {
-        let at = *self.members_now().log_id();
+        let at = *self.current_membership().log_id();
         at.map_or(0, |at| epoch_of(at.leader_id.term))
     }
 
     /// Whether the membership is still the one that the cluster was bootstrapped with.
-    pub fn has_first_members(&self) -> bool {
-        self.members_now().log_id().is_some_and(|at| at.index == 0)
+    pub fn has_initial_members(&self) -> bool {
+        self.current_membership()
+            .log_id()
+            .is_some_and(|at| at.index == 0)
     }
 
     /// The new group of the members that are marked as leaving.
-    pub fn split_under_way(&self) -> Option<Destination> {
-        lineage::leaving_group(self.members_now().membership())
+    pub fn split_in_progress(&self) -> Option<Destination> {
+        lineage::leaving_group(self.current_membership().membership())
     }
 
     /// Whether a split entry has this node leave, and it has not forked yet.
     pub fn is_leaving_group(&self) -> bool {
-        self.destination(self.members_now().membership()).is_some()
+        self.destination(self.current_membership().membership())
+            .is_some()
     }
 
     /// Whether node `id` will receive the entries that are appended from now on.
@@ -86,8 +89,8 @@ impl Group {
         group: u16,
         epoch: Option<u32>,
     ) -> Result<(), ChangeError> {
-        let _changing = self.begin_change().await?;
-        let members = self.members_now();
+        let _guard = self.start_change().await?;
+        let members = self.current_membership();
         if lineage::leaving_group(members.membership()).is_some() {
             return invalid("another split is in progress");
         }
@@ -114,24 +117,27 @@ impl Group {
 
     /// Waits until the metrics show every change of membership that the core was asked for.
     async fn wait_for_membership_metrics(&self) {
-        let asked = self
+        let query = self
             .raft
             .with_raft_state(|state| *state.membership_state.effective().log_id());
-        if let Ok(at) = asked.await {
+        if let Ok(at) = query.await {
             let wait = self.raft.wait(Some(self.lease()));
-            let shown = wait.metrics(|now| *now.membership_config.log_id() >= at, "membership");
+            let published = wait.metrics(
+                |current| *current.membership_config.log_id() >= at,
+                "membership",
+            );
             // A later leader may have truncated it.
-            shown.await.ok();
+            published.await.ok();
         }
     }
 
     /// Notes a split entry that the log ends with at the start.
-    pub(super) async fn recall_split(&self) {
-        let asked = self.raft.with_raft_state(|state| {
+    pub(super) async fn restore_split(&self) {
+        let query = self.raft.with_raft_state(|state| {
             let effective = state.membership_state.effective();
             (*effective.log_id(), effective.membership().clone())
         });
-        if let Ok((Some(at), membership)) = asked.await
+        if let Ok((Some(at), membership)) = query.await
             && let Some(to) = self.destination(&membership)
         {
             self.vote_state
@@ -156,29 +162,29 @@ impl Group {
         let (stop, kept) = match stops.iter().find(follows) {
             Some((at, _)) => (*at, 0),
             None => {
-                let names_this = |(place, entry): (usize, &Entry)| match &entry.payload {
+                let names_this = |(index, entry): (usize, &Entry)| match &entry.payload {
                     EntryPayload::Membership(membership) => {
                         let group = self.destination(membership)?.group;
-                        (group > sender).then_some(((entry.log_id, group), place))
+                        (group > sender).then_some(((entry.log_id, group), index))
                     }
                     _ => None,
                 };
-                let (stop, place) = request.entries.iter().enumerate().find_map(names_this)?;
+                let (stop, index) = request.entries.iter().enumerate().find_map(names_this)?;
                 if !stops.contains(&stop) {
                     stops.push(stop);
                 }
-                (stop.0, place + 1)
+                (stop.0, index + 1)
             }
         };
         request.leader_commit = request.leader_commit.min(Some(stop));
-        let is_cut = request.entries.len() > kept;
+        let is_truncated = request.entries.len() > kept;
         request.entries.truncate(kept);
-        is_cut.then_some(stop)
+        is_truncated.then_some(stop)
     }
 
     /// The split entry that names this node, if its log ends with one; the fork entry that follows it.
     fn pending_fork(&self) -> Option<(LogId, Entry)> {
-        let members = self.members_now();
+        let members = self.current_membership();
         let (split, to) = (
             (*members.log_id())?,
             self.destination(members.membership())?,
@@ -200,7 +206,7 @@ impl Group {
         let voted = self.voters.saved_vote().map(|vote| vote.leader_id);
         let is_due = committed == Some(split) || voted == Some(fork.log_id.leader_id);
         #[cfg(feature = "sim")]
-        let is_due = is_due || crate::rt::sim::has(crate::rt::sim::Bug::ForkBeforeCommit);
+        let is_due = is_due || crate::rt::sim::has_bug(crate::rt::sim::Bug::ForkBeforeCommit);
         if is_due {
             self.fork(split, fork);
         }
@@ -234,9 +240,9 @@ impl Group {
             entries: vec![fork],
             leader_commit: Some(split),
         };
-        let answer = self.raft.append_entries(request).await.ok()?;
-        matches!(answer, AppendEntriesResponse::Success).then_some(())?;
-        if first != *self.raft.node_id() || self.vote_state.votes() {
+        let response = self.raft.append_entries(request).await.ok()?;
+        matches!(response, AppendEntriesResponse::Success).then_some(())?;
+        if first != *self.raft.node_id() || self.vote_state.is_voting() {
             let transfer = TransferLeaderRequest::new(vote, first, Some(id));
             self.raft
                 .handle_transfer_leader(transfer)

@@ -29,7 +29,7 @@ impl Group {
         let is_full = || {
             self.log
                 .upgrade()
-                .and_then(|log| log.lacks_room())
+                .and_then(|log| log.disk_full_reason())
                 .is_some()
         };
         self.pending.is_blocked() && (self.is_disk_stalled() || is_full())
@@ -45,7 +45,7 @@ impl Group {
     }
 
     /// Records the sender of an append or heartbeat that the core cannot handle now.
-    pub(super) fn note_leader_hint(&self, vote: Vote) {
+    pub(super) fn record_leader_hint(&self, vote: Vote) {
         let known = self.vote_state.leader_hint.get().map(|(vote, _)| vote);
         if Some(vote) >= known && Some(vote) >= self.voters.saved_vote() {
             self.vote_state
@@ -59,9 +59,9 @@ impl Group {
         if !self.is_core_stuck() {
             return None;
         }
-        let (vote, heard) = self.vote_state.leader_hint.get()?;
+        let (vote, received_at) = self.vote_state.leader_hint.get()?;
         self.vote_state
-            .is_recent(Some(heard))
+            .is_recent(Some(received_at))
             .then_some(vote.leader_id)
     }
 

@@ -19,7 +19,7 @@ use crate::raft::runtime::Glommio;
 use crate::raft::store::LogStore;
 use crate::raft::types::{self, Entry, Membership, Node};
 
-use super::follows::Voters;
+use super::confirm_leader::Voters;
 use super::vote_state::VoteState;
 use super::{Group, GroupOptions, Member};
 
@@ -45,29 +45,29 @@ impl Group {
         let is_witness = options.is_witness;
         let store = LogStore::open(log.clone(), votes, proposals.clone(), is_witness).await;
         let store = store.map_err(|error| corrupt("the vote", &error))?;
-        let empty = refuse_holes(&*log, &*applier)?;
-        if empty && !options.first_voters.is_empty() {
+        let empty = check_no_gap(&*log, &*applier)?;
+        if empty && !options.initial_voters.is_empty() {
             if store.vote().is_some() {
                 let what = "the log is empty although this node has voted: its log was lost".into();
                 return Err(Fatal::Corrupt { what });
             }
             let first = Position::default();
-            let written = write_membership(&*log, first, &options.first_voters).await;
+            let written = write_membership(&*log, first, &options.initial_voters).await;
             written.map_err(|error| Fatal::Setup(format!("cannot write the log: {error}")))?;
         }
         let machine = Machine::open(applier.clone(), proposals.clone())
             .map_err(|error| corrupt("the checkpoint's membership", &error))?;
 
-        let quiet = store.vote().is_some();
+        let has_voted = store.vote().is_some();
         let term = store.vote().map_or(0, |vote| vote.leader_id.term);
-        let vote_state = VoteState::new(&options, quiet, term);
-        let config = options.config(vote_state.votes() && !is_witness)?;
+        let vote_state = VoteState::new(&options, has_voted, term);
+        let config = options.config(vote_state.is_voting() && !is_witness)?;
         let addresses = Addresses::default();
-        let voters = Voters::new(peers.clone(), addresses.clone(), store.kept_vote());
+        let voters = Voters::new(peers.clone(), addresses.clone(), store.saved_vote());
         let network = Network {
             peers,
             addresses: addresses.clone(),
-            answered: vote_state.answered.clone(),
+            acks: vote_state.acks.clone(),
             in_sync: vote_state.in_sync.clone(),
         };
         let (log, pending) = (Rc::downgrade(&log), store.pending());
@@ -76,7 +76,7 @@ impl Group {
             RaftFatal::StorageError(error) => corrupt("the log", &error),
             other => Fatal::Setup(format!("cannot start raft: {other}")),
         })?;
-        vote_state.in_sync.begin(raft.metrics(), log.clone());
+        vote_state.in_sync.start(raft.metrics(), log.clone());
         let group = Group {
             raft,
             applier,
@@ -87,8 +87,8 @@ impl Group {
             vote_state,
             voters,
         };
-        group.recall_split().await;
-        group.elect_if_alone().await;
+        group.restore_split().await;
+        group.elect_if_sole_voter().await;
         group.watch(addresses);
         Ok(group)
     }
@@ -96,24 +96,24 @@ impl Group {
     /// Stands for election at once where no other vote is needed. Others that are needed may have
     /// been promised to a leader before this node's restart: it stays quiet while one may count on
     /// that.
-    async fn elect_if_alone(&self) {
+    async fn elect_if_sole_voter(&self) {
         let id = *self.raft.node_id();
-        let alone = self.raft.with_raft_state(move |state| {
+        let is_sole_voter = self.raft.with_raft_state(move |state| {
             let effective = state.membership_state.effective();
             effective.voter_ids().eq([id])
         });
-        if alone.await == Ok(true) {
-            self.vote_state.quiet_until.set(None);
+        if is_sole_voter.await == Ok(true) {
+            self.vote_state.abstain_until.set(None);
             // Failing means that the core stopped: the first proposal will say so.
             self.raft.trigger().elect(false).await.ok();
-        } else if let Some(until) = self.vote_state.quiet_until.get() {
+        } else if let Some(until) = self.vote_state.abstain_until.get() {
             let group = self.clone();
             drop(Glommio::spawn(async move {
-                if group.rest_until(until).await.is_err() {
+                if group.sleep_until(until).await.is_err() {
                     return;
                 }
-                group.vote_state.quiet_until.set(None);
-                group.stand_as_allowed();
+                group.vote_state.abstain_until.set(None);
+                group.update_candidacy();
             }));
         }
     }
@@ -126,7 +126,7 @@ fn corrupt(what: &str, error: &dyn std::fmt::Display) -> Fatal {
 }
 
 /// Whether nothing was ever logged here. Refuses a log that begins behind the checkpoint's end.
-fn refuse_holes(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
+fn check_no_gap(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     let checkpoint = applier.checkpoint().map(|meta| meta.position);
     let purged = log.purged();
     if purged > checkpoint {

@@ -5,10 +5,10 @@ use std::fmt;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::raft::lineage::{is_fork, shown_term};
+use crate::raft::lineage::{display_term, is_fork};
 use crate::raft::types::Node;
 
-use super::followers::{answered, matched};
+use super::followers::{last_acked, matched};
 use super::{Group, Member};
 
 /// What a member does in its group.
@@ -59,7 +59,7 @@ pub struct State {
     pub role: Role,
     pub term: u64,
     /// Terms that began since this member started: elections, by whomever.
-    pub terms_begun: u64,
+    pub terms_started: u64,
     /// The leader, as far as this member knows.
     pub leader: Option<u64>,
     pub last_index: Option<u64>,
@@ -73,9 +73,9 @@ pub struct State {
     pub learners: Vec<Member>,
     /// All voters and learners by id.
     pub members: Vec<MemberState>,
-    /// See [`Group::has_quorum`] and [`Group::may_answer_votes`].
+    /// See [`Group::has_quorum`] and [`Group::is_voting`].
     pub has_quorum: bool,
-    pub votes: bool,
+    pub is_voting: bool,
     /// Whether a change of votes is half made.
     pub is_changing: bool,
     /// Why this member no longer works.
@@ -100,13 +100,13 @@ impl Group {
     }
 
     /// The other voters with their addresses, where this node is one. Copies them.
-    pub(in crate::raft) fn fellow_voters(&self) -> Vec<(u64, String)> {
-        let members = self.members_now();
+    pub(in crate::raft) fn voter_peers(&self) -> Vec<(u64, String)> {
+        let members = self.current_membership();
         let voters: Vec<u64> = members.voter_ids().collect();
-        let own = *self.raft.node_id();
+        let local_id = *self.raft.node_id();
         let others = members.nodes().filter(|(id, _)| {
-            let is_other = **id != own && voters.contains(id);
-            is_other && voters.contains(&own)
+            let is_other = **id != local_id && voters.contains(id);
+            is_other && voters.contains(&local_id)
         });
         others.map(|(id, node)| (*id, node.addr.clone())).collect()
     }
@@ -114,7 +114,7 @@ impl Group {
     /// How this group stands. Copies the membership: for people, not for a hot path.
     pub fn state(&self) -> State {
         let failure = self.failure();
-        let (has_quorum, votes) = (self.has_quorum(), self.may_answer_votes());
+        let (has_quorum, is_voting) = (self.has_quorum(), self.is_voting());
         let members = self.member_states();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -139,7 +139,8 @@ impl Group {
             node_id: metrics.id,
             role,
             term,
-            terms_begun: shown_term(term).saturating_sub(shown_term(self.vote_state.term_at_start)),
+            terms_started: display_term(term)
+                .saturating_sub(display_term(self.vote_state.term_at_start)),
             leader: leader.filter(|id| !is_fork(*id)),
             last_index: metrics.last_log_index,
             committed_index: metrics.local_committed.map(|id| id.index),
@@ -150,14 +151,14 @@ impl Group {
             learners: membership.learner_ids().map(member).collect(),
             members,
             has_quorum,
-            votes,
+            is_voting,
             is_changing: membership.get_joint_config().len() > 1,
             failure,
         }
     }
 
     fn member_states(&self) -> Vec<MemberState> {
-        let heard_ms = self.last_contact_ms();
+        let leader_contact_ms = self.last_contact_ms();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
@@ -166,14 +167,14 @@ impl Group {
         let leader = hint.or(metrics.current_leader);
         let lease_ms = self.lease().as_millis() as u64;
         let state = |id: u64, node: &Node| {
-            let (own, leads) = (id == metrics.id, leader == Some(id));
+            let (is_local, leads) = (id == metrics.id, leader == Some(id));
             let last_contact_ms = match is_leader {
-                _ if own => Some(0),
-                true => answered(&metrics, id).map(|at| at.elapsed().as_millis() as u64),
-                false if leads => heard_ms,
+                _ if is_local => Some(0),
+                true => last_acked(&metrics, id).map(|at| at.elapsed().as_millis() as u64),
+                false if leads => leader_contact_ms,
                 false => None,
             };
-            let matched_index = match own {
+            let matched_index = match is_local {
                 true => metrics.last_log_index,
                 false => matched(&metrics, id).map(|at| at.index),
             };

@@ -17,7 +17,7 @@ pub struct Status {
     /// It is the group's only member and leads, with an entry of its own term applied (and so
     /// everything before it): nobody else can have acknowledged a write. So it stays after a
     /// failure.
-    pub alone: bool,
+    pub is_single_node: bool,
     /// It no longer works.
     pub failed: bool,
     /// A quorum is there, as far as this member can know.
@@ -33,25 +33,25 @@ impl Group {
     }
 
     /// How this member stands. A few dozen nanoseconds.
-    pub fn standing(&self) -> Status {
+    pub fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let works = metrics.running_state.is_ok();
+        let is_running = metrics.running_state.is_ok();
         let hint = self.leader_hint();
         let leader = hint.map(|hint| hint.node_id).or(metrics.current_leader);
-        let leads = works && metrics.state.is_leader() && hint.is_none();
-        let only = || metrics.membership_config.membership().nodes().count() == 1;
+        let leads = is_running && metrics.state.is_leader() && hint.is_none();
+        let is_only_member = || metrics.membership_config.membership().nodes().count() == 1;
         Status {
             term: hint.map_or(metrics.current_term, |hint| hint.term),
-            leader: leader.filter(|id| works && !is_fork(*id)),
+            leader: leader.filter(|id| is_running && !is_fork(*id)),
             leads,
-            failed: !works,
+            failed: !is_running,
             has_quorum: self.has_quorum(),
-            alone: (leads || !works)
+            is_single_node: (leads || !is_running)
                 && metrics
                     .last_applied
                     .is_some_and(|applied| applied.leader_id.term == metrics.current_term)
-                && only(),
+                && is_only_member(),
         }
     }
 

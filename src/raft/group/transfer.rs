@@ -13,21 +13,21 @@ use openraft::metrics::RaftMetrics;
 use openraft::raft::VoteRequest;
 
 use crate::error::Unavailable;
-use crate::limits::LEAVE_MS_MAX;
+use crate::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LogId, Types, Vote};
 
-use super::followers::{answered, is_reachable, matched};
+use super::followers::{is_reachable, last_acked, matched};
 use super::membership::{ChangeError, invalid};
-use super::vote_state::Changing;
+use super::vote_state::ChangeGuard;
 use super::{Group, Member};
 
 /// How many leases a new leader is waited for: where the successor dies meanwhile, the others elect somebody.
-const TAKEN_OVER_LEASES: u32 = 6;
+const NEW_LEADER_TIMEOUT_LEASES: u32 = 6;
 
 /// How many leases somebody is waited for who would take over. Who has just started does not for the length of
 /// one.
-const WILLING_LEASES: u32 = 2;
+const SUCCESSOR_TIMEOUT_LEASES: u32 = 2;
 
 impl Group {
     /// Hands leadership over to the voter `to`, or to the one that has the most of the log, and
@@ -35,51 +35,51 @@ impl Group {
     /// a few round trips where the successor is up to date.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] where `to` is no other voter; [`ChangeError::Late`] where it
+    /// [`ChangeError::Invalid`] where `to` is no other voter; [`ChangeError::Timeout`] where it
     /// cannot be reached or did not take over: then this node leads on, or an election follows.
     pub async fn transfer(&self, to: Option<u64>) -> Result<Member, ChangeError> {
-        let changing = self.begin_change().await?;
-        let leader = self.hand_over(to, &changing).await?;
+        let guard = self.start_change().await?;
+        let leader = self.transfer_locked(to, &guard).await?;
         match to {
             Some(to) if to != leader.id => {
-                let why = format!("node {} became leader instead of node {to}", leader.id);
-                Err(ChangeError::Late(why))
+                let reason = format!("node {} became leader instead of node {to}", leader.id);
+                Err(ChangeError::Timeout(reason))
             }
             _ => Ok(leader),
         }
     }
 
-    /// `_changing` ends the pause of proposals when the caller drops it, at the latest.
-    pub(super) async fn hand_over(
+    /// `_guard` ends the pause of proposals when the caller drops it, at the latest.
+    pub(super) async fn transfer_locked(
         &self,
         to: Option<u64>,
-        _changing: &Changing,
+        _guard: &ChangeGuard,
     ) -> Result<Member, ChangeError> {
         let to = self.successor(to).await?;
-        self.vote_state.handing_over.set(true);
-        let handed = self.hand_over_to(to).await;
-        self.vote_state.handing_over.set(false);
-        handed
+        self.vote_state.is_transferring.set(true);
+        let result = self.transfer_to(to).await;
+        self.vote_state.is_transferring.set(false);
+        result
     }
 
-    async fn hand_over_to(&self, to: u64) -> Result<Member, ChangeError> {
+    async fn transfer_to(&self, to: u64) -> Result<Member, ChangeError> {
         // openraft sends its word once only, and a node that lacks an entry then does nothing.
-        let complete = |now: &RaftMetrics<Types>| {
-            let has = matched(now, to).map(|at| at.index);
-            (has >= now.last_log_index || !now.state.is_leader()).then_some(())
+        let complete = |current: &RaftMetrics<Types>| {
+            let has = matched(current, to).map(|at| at.index);
+            (has >= current.last_log_index || !current.state.is_leader()).then_some(())
         };
-        let deadline = Instant::now() + self.vote_state.handover;
+        let deadline = Instant::now() + self.vote_state.transfer_timeout;
         if self.watch_until(deadline, complete).await?.is_none() {
-            let why = format!("node {to} is lagging");
-            return Err(ChangeError::Late(why));
+            let reason = format!("node {to} is lagging");
+            return Err(ChangeError::Timeout(reason));
         }
-        let term = self.standing().term;
-        self.vote_state.gave_up_lease_in.set(term);
+        let term = self.status().term;
+        self.vote_state.transfer_term.set(term);
         let triggered = self.raft.trigger().transfer_leader(to).await;
-        triggered.map_err(|fatal| self.explain(&fatal))?;
+        triggered.map_err(|fatal| self.map_fatal(&fatal))?;
         let me = *self.raft.node_id();
         let taken_over = |_: &RaftMetrics<Types>| self.leader().filter(|leader| leader.id != me);
-        let deadline = Instant::now() + TAKEN_OVER_LEASES * self.lease();
+        let deadline = Instant::now() + NEW_LEADER_TIMEOUT_LEASES * self.lease();
         while Instant::now() < deadline {
             // The metrics of a core that is stuck on its disk do not change.
             let recheck = Instant::now() + self.lease() / 16;
@@ -87,24 +87,25 @@ impl Group {
                 return Ok(leader);
             }
             // Proposals are paused until this returns.
-            if self.is_leader() && self.standing().term > term {
-                let why = format!("node {to} lost the election, and the leader was re-elected");
-                return Err(ChangeError::Late(why));
+            if self.is_leader() && self.status().term > term {
+                let reason = format!("node {to} lost the election, and the leader was re-elected");
+                return Err(ChangeError::Timeout(reason));
             }
         }
-        let why = format!("node {to} has not become leader yet");
-        Err(ChangeError::Late(why))
+        let reason = format!("node {to} has not become leader yet");
+        Err(ChangeError::Timeout(reason))
     }
 
     /// openraft never ends a transfer: the leader serves nothing and stands for no election. If its successor
     /// is lost and the third voter is a witness, nobody else stands either. So it steps down, by a vote in the
     /// next term for node 0, which no node is and every candidate outranks.
     pub(super) fn step_down_after_failed_transfer(&self) {
-        let has_failed = self.has_asked_for_a_successor() && !self.vote_state.handing_over.get();
+        let has_failed =
+            self.started_transfer_this_term() && !self.vote_state.is_transferring.get();
         if !has_failed || !self.is_leader() || self.pending.is_blocked() {
             return;
         }
-        let vote = Vote::new(self.vote_state.gave_up_lease_in.get() + 1, 0);
+        let vote = Vote::new(self.vote_state.transfer_term.get() + 1, 0);
         let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
         let raft = self.raft.clone();
         // Rejected while a lease holds. The next call tries again.
@@ -115,7 +116,7 @@ impl Group {
     /// the log. A new leader is given the time to hear of its followers.
     async fn successor(&self, to: Option<u64>) -> Result<u64, ChangeError> {
         let me = *self.raft.node_id();
-        let members = self.members_now();
+        let members = self.current_membership();
         let is_witness = |id: &u64| members.get_node(id).is_some_and(|node| node.is_witness);
         let mut voters: Vec<u64> = members.voter_ids().collect();
         match to {
@@ -129,9 +130,9 @@ impl Group {
             _ => {}
         }
         voters.retain(|voter| !is_witness(voter));
-        let deadline = Instant::now() + WILLING_LEASES * self.lease();
-        let fits = |voter: &u64| *voter != me && to.is_none_or(|to| to == *voter);
-        let candidates: Vec<u64> = voters.into_iter().filter(fits).collect();
+        let deadline = Instant::now() + SUCCESSOR_TIMEOUT_LEASES * self.lease();
+        let is_eligible = |voter: &u64| *voter != me && to.is_none_or(|to| to == *voter);
+        let candidates: Vec<u64> = voters.into_iter().filter(is_eligible).collect();
         loop {
             let reachable = self.most_caught_up(&candidates);
             for voter in &reachable {
@@ -140,53 +141,55 @@ impl Group {
                 }
             }
             if Instant::now() >= deadline || !self.is_leader() {
-                let why = match (to, reachable.is_empty()) {
+                let reason = match (to, reachable.is_empty()) {
                     (Some(to), true) => format!("node {to} is unreachable"),
                     (Some(to), false) => format!("node {to} cannot accept leadership at present"),
                     (None, true) => "no other voter is reachable".to_string(),
                     (None, false) => "no other voter can accept leadership at present".to_string(),
                 };
-                return Err(ChangeError::Late(why));
+                return Err(ChangeError::Timeout(reason));
             }
-            self.rest_until(Instant::now() + self.lease() / 16).await?;
+            self.sleep_until(Instant::now() + self.lease() / 16).await?;
         }
     }
 
     /// Those of `voters` that can be reached, who has the most of the log first.
     fn most_caught_up(&self, voters: &[u64]) -> Vec<u64> {
         let metrics = self.raft.metrics();
-        let now: &RaftMetrics<Types> = &metrics.borrow_watched();
+        let current: &RaftMetrics<Types> = &metrics.borrow_watched();
         let lease = self.lease();
-        let reachable = voters.iter().filter(|id| is_reachable(now, **id, lease));
+        let reachable = voters
+            .iter()
+            .filter(|id| is_reachable(current, **id, lease));
         let mut reachable: Vec<u64> = reachable.copied().collect();
-        reachable.sort_by_key(|id| Reverse((matched(now, *id), answered(now, *id))));
+        reachable.sort_by_key(|id| Reverse((matched(current, *id), last_acked(current, *id))));
         reachable
     }
 
     /// Whether this node takes over, where its leader leaves the lead to it.
     pub(in crate::raft) fn would_lead(&self) -> bool {
-        let declines = self.vote_state.is_leaving.get()
-            || self.vote_state.declines_lead.get()
+        let declines = self.vote_state.is_shutting_down.get()
+            || self.vote_state.declines_leadership.get()
             || self.vote_state.is_witness;
-        self.may_answer_votes() && !declines && self.failure().is_none()
+        self.is_voting() && !declines && self.failure().is_none()
     }
 
     /// Has this node take the lead from nobody, or again from anybody. It still stands for election where no
     /// leader is heard.
-    pub fn decline_lead(&self, declines: bool) {
-        self.vote_state.declines_lead.set(declines);
+    pub fn decline_leadership(&self, declines: bool) {
+        self.vote_state.declines_leadership.set(declines);
     }
 
     /// Readies this node for its end: it takes the lead from nobody any more, and where it leads, leaves it to
     /// another voter. It goes on following and voting until it is [stopped](Group::stop). Resolves after
-    /// [`LEAVE_MS_MAX`] at the latest, whoever leads then.
-    pub async fn leave(&self) {
-        self.vote_state.is_leaving.set(true);
-        self.stand_as_allowed();
-        let deadline = Instant::now() + Duration::from_millis(LEAVE_MS_MAX);
+    /// [`SHUTDOWN_TRANSFER_TIMEOUT_MS`] at the latest, whoever leads then.
+    pub async fn prepare_shutdown(&self) {
+        self.vote_state.is_shutting_down.set(true);
+        self.update_candidacy();
+        let deadline = Instant::now() + Duration::from_millis(SHUTDOWN_TRANSFER_TIMEOUT_MS);
         // Alone, or cut off, there is nobody to leave it to.
         while self.is_leader() && !self.is_sole_voter() && self.has_quorum() {
-            match Glommio::by(deadline, self.transfer(None)).await {
+            match Glommio::with_deadline(deadline, self.transfer(None)).await {
                 Ok(Ok(leader)) => {
                     return tracing::info!(
                         "leadership transferred to {} for shutdown",
@@ -194,15 +197,15 @@ impl Group {
                     );
                 }
                 Ok(Err(ChangeError::Unavailable(Unavailable::Busy(_)))) => {}
-                Ok(Err(why)) => {
-                    return tracing::info!("shutting down without a leadership transfer: {why}");
+                Ok(Err(reason)) => {
+                    return tracing::info!("shutting down without a leadership transfer: {reason}");
                 }
                 Err(_elapsed) => {
                     return tracing::info!("shutting down without a leadership transfer");
                 }
             }
             if self
-                .rest_until(Instant::now() + self.lease() / 16)
+                .sleep_until(Instant::now() + self.lease() / 16)
                 .await
                 .is_err()
             {

@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::limits::CLOCK_DRIFT_PERMILLE;
-use crate::raft::peers::{Answered, InSyncVoters};
+use crate::raft::peers::{AckTracker, InSyncVoters};
 use crate::raft::types::{LogId, Vote};
 
 use super::GroupOptions;
 use super::retention::Retention;
-use super::split::Splitting;
+use super::split::SplitState;
 
 /// Shared by a group's handle, its background task and its RPC handlers.
 pub(super) struct VoteState {
@@ -22,9 +22,9 @@ pub(super) struct VoteState {
     pub lease: Duration,
     /// For how much of that a leader may count on it, by its clock: where that runs slow and the
     /// follower's fast, it has lost both drifts.
-    counted_lease: Duration,
+    safe_lease: Duration,
     /// How long a leader that hands over waits for its successor to have everything.
-    pub handover: Duration,
+    pub transfer_timeout: Duration,
     /// The term in which this member started.
     pub term_at_start: u64,
     /// It never leads.
@@ -36,93 +36,93 @@ pub(super) struct VoteState {
     pub vote_floor: Cell<Option<LogId>>,
     /// No vote is given and none is asked for before: a leader from before this node's restart may
     /// count on what this node has promised and forgotten.
-    pub quiet_until: Cell<Option<Instant>>,
+    pub abstain_until: Cell<Option<Instant>>,
     /// When a leader was last obeyed.
-    pub leader_heard: Cell<Option<Instant>>,
+    pub last_leader_contact: Cell<Option<Instant>>,
     /// The newest leader that was heard while the core was blocked, and when; see `stall.rs`.
     pub leader_hint: Cell<Option<(Vote, Instant)>>,
     /// What is kept of the log.
     pub retention: Retention,
-    pub splitting: Splitting,
+    pub splitting: SplitState,
     /// A leader has contradicted an applied entry, and that was logged.
     pub has_diverged: Cell<bool>,
     /// Set while this node changes the membership or hands over.
     changing: Cell<bool>,
     /// Set while leadership is handed over: nothing is proposed.
-    pub handing_over: Cell<bool>,
+    pub is_transferring: Cell<bool>,
     /// This node is about to stop: it takes the lead from nobody.
-    pub is_leaving: Cell<bool>,
-    /// Another node had better lead, see [`Group::decline_lead`](super::Group::decline_lead).
-    pub declines_lead: Cell<bool>,
+    pub is_shutting_down: Cell<bool>,
+    /// Another node had better lead, see [`Group::decline_leadership`](super::Group::decline_leadership).
+    pub declines_leadership: Cell<bool>,
     /// What the others answered to this member as their leader.
-    pub answered: Answered,
+    pub acks: AckTracker,
     /// Which of them keep up with it.
     pub in_sync: InSyncVoters,
     /// The last term in which this member, as its leader, asked another one to take over. That one
     /// may be elected whenever it hears of it, whatever quorum has promised to wait.
-    pub gave_up_lease_in: Cell<u64>,
+    pub transfer_term: Cell<u64>,
 }
 
 impl VoteState {
-    pub fn new(options: &GroupOptions, quiet: bool, term_at_start: u64) -> Rc<Self> {
+    pub fn new(options: &GroupOptions, abstain: bool, term_at_start: u64) -> Rc<Self> {
         let lease = options.lease();
         Rc::new(VoteState {
             lease,
-            counted_lease: lease - 2 * lease * CLOCK_DRIFT_PERMILLE / 1000,
-            handover: Duration::from_millis(options.election_ms_min),
+            safe_lease: lease - 2 * lease * CLOCK_DRIFT_PERMILLE / 1000,
+            transfer_timeout: Duration::from_millis(options.election_ms_min),
             term_at_start,
             is_witness: options.is_witness,
             may_vote: Cell::new(options.may_vote),
             vote_floor: Cell::new(None),
-            quiet_until: Cell::new(quiet.then(|| Instant::now() + lease)),
-            leader_heard: Cell::new(None),
+            abstain_until: Cell::new(abstain.then(|| Instant::now() + lease)),
+            last_leader_contact: Cell::new(None),
             leader_hint: Cell::new(None),
             retention: Retention::default(),
-            splitting: Splitting::default(),
+            splitting: SplitState::default(),
             has_diverged: Cell::new(false),
             changing: Cell::new(false),
-            handing_over: Cell::new(false),
-            is_leaving: Cell::new(false),
-            declines_lead: Cell::new(false),
-            answered: Answered::default(),
+            is_transferring: Cell::new(false),
+            is_shutting_down: Cell::new(false),
+            declines_leadership: Cell::new(false),
+            acks: AckTracker::default(),
             in_sync: InSyncVoters::new(Duration::from_millis(options.heartbeat_ms), lease),
-            gave_up_lease_in: Cell::new(0),
+            transfer_term: Cell::new(0),
         })
     }
 
     /// Whether this node may answer who asks for its vote, and ask for one itself.
-    pub fn votes(&self) -> bool {
-        self.may_vote.get() && !self.is_quiet()
+    pub fn is_voting(&self) -> bool {
+        self.may_vote.get() && !self.is_abstaining()
     }
 
     /// Whether a candidate whose log ends at `last` may be answered.
     pub fn votes_for(&self, last: Option<LogId>) -> bool {
         let floor = self.vote_floor.get();
-        let fits = floor.is_some_and(|floor| last >= Some(floor));
-        (self.may_vote.get() || fits) && !self.is_quiet()
+        let reaches_floor = floor.is_some_and(|floor| last >= Some(floor));
+        (self.may_vote.get() || reaches_floor) && !self.is_abstaining()
     }
 
-    fn is_quiet(&self) -> bool {
-        let quiet = self.quiet_until.get();
-        quiet.is_some_and(|until| Instant::now() < until)
+    fn is_abstaining(&self) -> bool {
+        let abstain = self.abstain_until.get();
+        abstain.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Whether who was heard at `heard` seems to be there. No promise goes by it.
-    pub fn is_recent(&self, heard: Option<Instant>) -> bool {
-        heard.is_some_and(|at| at.elapsed() < self.lease)
+    /// Whether who was heard at `last_contact` seems to be there. No promise goes by it.
+    pub fn is_recent(&self, last_contact: Option<Instant>) -> bool {
+        last_contact.is_some_and(|at| at.elapsed() < self.lease)
     }
 
     /// Whether who obeyed what was sent at `sent` grants nobody else a vote yet.
     pub fn is_promised(&self, sent: Option<Instant>) -> bool {
-        sent.is_some_and(|at| at.elapsed() < self.counted_lease)
+        sent.is_some_and(|at| at.elapsed() < self.safe_lease)
     }
 
     /// Takes the one place of who changes the membership, if it is free.
-    pub fn begin_change(self: &Rc<Self>) -> Option<Changing> {
+    pub fn try_lock_change(self: &Rc<Self>) -> Option<ChangeGuard> {
         if self.changing.replace(true) {
             return None;
         }
-        Some(Changing(self.clone()))
+        Some(ChangeGuard(self.clone()))
     }
 
     pub fn is_changing(&self) -> bool {
@@ -131,12 +131,12 @@ impl VoteState {
 }
 
 /// A guard that serializes membership changes; released on drop.
-pub(super) struct Changing(Rc<VoteState>);
+pub(super) struct ChangeGuard(Rc<VoteState>);
 
-impl Drop for Changing {
+impl Drop for ChangeGuard {
     fn drop(&mut self) {
         self.0.changing.set(false);
-        self.0.handing_over.set(false);
+        self.0.is_transferring.set(false);
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_counts_on_a_promise_for_less_than_it_was_given_for() {
+    fn leader_lease_is_shortened_by_clock_drift() {
         let options = GroupOptions {
             election_ms_max: 100_000,
             ..GroupOptions::member(1, Vec::new())

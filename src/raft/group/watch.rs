@@ -15,15 +15,15 @@ impl Group {
         drop(Glommio::spawn(async move {
             let mut server = group.raft.server_metrics();
             loop {
-                group.follow(&addresses);
+                group.on_change(&addresses);
                 // No metric tells that a joint configuration or a transfer has failed to complete, or
                 // that the core is stuck on its disk.
-                let again = group.lease();
-                let changed = match group.is_joint() || group.needs_clock() {
-                    true => Glommio::timeout(again, server.changed()).await,
+                let interval = group.lease();
+                let changed = match group.is_joint() || group.needs_ticks() {
+                    true => Glommio::timeout(interval, server.changed()).await,
                     false => Ok(server.changed().await),
                 };
-                if let Ok(Err(_gone)) = changed {
+                if let Ok(Err(_closed)) = changed {
                     break;
                 }
             }
@@ -34,16 +34,16 @@ impl Group {
         }));
     }
 
-    fn follow(&self, addresses: &Addresses) {
-        let members = self.members_now();
+    fn on_change(&self, addresses: &Addresses) {
+        let members = self.current_membership();
         self.vote_state
             .in_sync
-            .follow(members.nodes().map(|(_, node)| node));
+            .set_members(members.nodes().map(|(_, node)| node));
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
-        self.stand_as_allowed();
+        self.update_candidacy();
         self.fork_when_committed();
         // Ticks would pile up at a core that is stuck.
-        let ticks = self.needs_clock() && !self.is_core_stuck();
+        let ticks = self.needs_ticks() && !self.is_core_stuck();
         self.raft.runtime_config().tick(ticks);
         if self.is_joint() && self.is_leader() && !self.vote_state.is_changing() {
             self.complete_abandoned();
@@ -53,7 +53,7 @@ impl Group {
 
     /// Completes a change of membership whose leader did not come to its second step.
     fn complete_abandoned(&self) {
-        let Some(changing) = self.vote_state.begin_change() else {
+        let Some(guard) = self.vote_state.try_lock_change() else {
             return;
         };
         let group = self.clone();
@@ -61,7 +61,7 @@ impl Group {
             if let Err(error) = group.complete_joint().await {
                 tracing::warn!("membership change not yet complete: {error}");
             }
-            drop(changing);
+            drop(guard);
         }));
     }
 
@@ -75,7 +75,7 @@ impl Group {
 
     /// Whether there is anything to do by the clock: heartbeats to send or an election to stand
     /// for. A node that is alone, or has no vote, wakes up for requests only.
-    fn needs_clock(&self) -> bool {
+    fn needs_ticks(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let (members, committed) = (

@@ -18,7 +18,7 @@ use crate::rt::descriptor_budget;
 use crate::rt::net::Stream;
 
 /// What a user is told to do where nodes of several machines do not come together.
-pub(super) const ADVICE: &str = "set the same cluster-secret on every node";
+pub(super) const SECRET_HINT: &str = "set the same cluster-secret on every node";
 
 /// What changes while the node runs. Certificates do not.
 #[derive(Clone, Default)]
@@ -32,21 +32,21 @@ pub struct Admission {
 }
 
 /// The admission as it is now.
-pub(super) struct Door {
+pub(super) struct PeerAuth {
     admission: RefCell<Admission>,
     has_certificates: bool,
 }
 
-impl Door {
-    pub(super) fn new(admission: Admission, has_certificates: bool) -> Door {
-        Door {
+impl PeerAuth {
+    pub(super) fn new(admission: Admission, has_certificates: bool) -> PeerAuth {
+        PeerAuth {
             admission: RefCell::new(admission),
             has_certificates,
         }
     }
 
     /// Connections that were let in before stay.
-    pub(super) fn change(&self, admission: Admission) {
+    pub(super) fn update(&self, admission: Admission) {
         *self.admission.borrow_mut() = admission;
     }
 
@@ -60,14 +60,14 @@ impl Door {
     }
 
     /// Whether nodes of other machines may be taken.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn allows_remote(&self) -> bool {
         let admission = self.admission.borrow();
         self.has_certificates || admission.is_open || !admission.secret.is_empty()
     }
 
     /// The secrets of which the other side of `stream` has to know one; none where that is not enough.
     pub(super) fn secrets_for(&self, stream: &Stream) -> Vec<Rc<[u8]>> {
-        match self.is_open() || stream.is_local() {
+        match self.allows_remote() || stream.is_local() {
             true => self.secrets(),
             false => Vec::new(),
         }
@@ -76,7 +76,7 @@ impl Door {
 
 /// Who waits to be let in.
 #[derive(Default)]
-pub(super) struct Strangers {
+pub(super) struct HandshakeLimiter {
     /// From anywhere, and from where members were.
     counts: [Cell<usize>; 2],
     /// Where members were seen.
@@ -84,14 +84,14 @@ pub(super) struct Strangers {
 }
 
 /// A place of one that waits, until it is dropped.
-pub(super) struct Stranger {
-    strangers: Rc<Strangers>,
-    is_expected: bool,
+pub(super) struct HandshakePermit {
+    limiter: Rc<HandshakeLimiter>,
+    is_member_address: bool,
 }
 
-impl Strangers {
+impl HandshakeLimiter {
     /// A member is at the other side of `stream`.
-    pub(super) fn note_member(&self, stream: &Stream) {
+    pub(super) fn record_member(&self, stream: &Stream) {
         let mut addresses = self.addresses.borrow_mut();
         if let Some(peer) = stream.peer()
             && addresses.len() < PEER_ADDRESSES_MAX
@@ -101,24 +101,24 @@ impl Strangers {
     }
 
     /// Gives the other side of `stream` a place, if there is one.
-    pub(super) fn take_in(self: &Rc<Self>, stream: &Stream) -> Option<Stranger> {
+    pub(super) fn try_acquire(self: &Rc<Self>, stream: &Stream) -> Option<HandshakePermit> {
         let address = stream.peer().map(|peer| peer.ip());
         let addresses = self.addresses.borrow();
-        let is_expected = address.is_some_and(|address| addresses.contains(&address));
-        let count = &self.counts[usize::from(is_expected)];
+        let is_member_address = address.is_some_and(|address| addresses.contains(&address));
+        let count = &self.counts[usize::from(is_member_address)];
         (count.get() < descriptor_budget().unauthenticated_peers()).then(|| {
             count.set(count.get() + 1);
-            Stranger {
-                strangers: self.clone(),
-                is_expected,
+            HandshakePermit {
+                limiter: self.clone(),
+                is_member_address,
             }
         })
     }
 }
 
-impl Drop for Stranger {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let count = &self.strangers.counts[usize::from(self.is_expected)];
+        let count = &self.limiter.counts[usize::from(self.is_member_address)];
         count.set(count.get() - 1);
     }
 }

@@ -5,7 +5,7 @@
 use std::fmt;
 
 /// In a debug build, the architecture that it announces: so that a test needs no second machine.
-const PRETENDED: &str = "QUORATE_ARCHITECTURE";
+const OVERRIDE_VAR: &str = "QUORATE_ARCHITECTURE";
 
 /// Up to the first eight bytes of an architecture's name in Rust, such as `x86_64`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,10 +16,10 @@ impl Architecture {
     pub const ANY: Architecture = Architecture(0);
 
     /// That of this build.
-    pub fn own() -> Architecture {
-        let pretended = std::env::var(PRETENDED).ok();
-        let pretended = pretended.filter(|_| cfg!(debug_assertions));
-        let name = pretended.as_deref().unwrap_or(std::env::consts::ARCH);
+    pub fn local() -> Architecture {
+        let overridden = std::env::var(OVERRIDE_VAR).ok();
+        let overridden = overridden.filter(|_| cfg!(debug_assertions));
+        let name = overridden.as_deref().unwrap_or(std::env::consts::ARCH);
         let mut bytes = [0; 8];
         for (to, from) in bytes.iter_mut().zip(name.bytes()) {
             *to = from;

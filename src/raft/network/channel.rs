@@ -18,12 +18,12 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection, StreamOwned,
 };
 
-use super::noise::{Cipher, Ciphered};
+use super::noise::{Cipher, NoiseStream};
 use crate::rt::net::Stream;
-use crate::tls::{authorities, certificates, private_key};
+use crate::tls::{certificates, private_key, root_store};
 
 /// Bytes that are encrypted in one go: the executor's other tasks wait meanwhile.
-const SEAL_BYTES: usize = 256 * 1024;
+const ENCRYPT_BYTES: usize = 256 * 1024;
 
 /// The files, in PEM, by which nodes know each other under TLS. Both sides of a connection show
 /// their certificate; that of the node connected to has to name its host.
@@ -61,28 +61,28 @@ impl Tls {
     /// # Errors
     /// The text names the file, or what is wrong with them together.
     pub(super) fn read(files: &PeerCertificates) -> Result<Tls, String> {
-        let authorities = Arc::new(authorities(Some(&files.authorities), None)?);
+        let authorities = Arc::new(root_store(Some(&files.authorities), None)?);
         let chain = certificates(&files.certificate)?;
         let key = private_key(&files.key, files.key_password.as_deref())?;
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let wrong = |error: rustls::Error| at(&files.certificate, &error);
+        let cert_error = |error: rustls::Error| at(&files.certificate, &error);
         let verifier =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
         let verifier = verifier.build();
         let verifier = verifier.map_err(|error| at(&files.authorities, &error))?;
         let listening = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
-            .map_err(wrong)?
+            .map_err(cert_error)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(wrong)?;
+            .map_err(cert_error)?;
         let connecting = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
-            .map_err(wrong)?
+            .map_err(cert_error)?
             .with_root_certificates(authorities)
             .with_client_auth_cert(chain, key)
-            .map_err(wrong)?;
+            .map_err(cert_error)?;
         Ok(Tls {
             connecting: Arc::new(connecting),
             listening: Arc::new(listening),
@@ -98,21 +98,21 @@ fn at(path: &Path, error: &dyn std::fmt::Display) -> String {
 #[derive(Clone)]
 pub(super) struct Channel {
     stream: Stream,
-    sealed: Option<Rc<Sealed>>,
+    tls: Option<Rc<TlsSession>>,
     /// From the middle of the handshake on, where a secret encrypts.
-    ciphered: Rc<OnceCell<Secret>>,
+    noise: Rc<OnceCell<NoiseSession>>,
 }
 
 /// A connection's keys that came of the secret, and buffers that serve again.
-struct Secret {
+struct NoiseSession {
     cipher: RefCell<Cipher>,
     received: RefCell<Vec<u8>>,
     sent: RefCell<Vec<u8>>,
 }
 
-struct Sealed {
+struct TlsSession {
     connection: RefCell<Connection>,
-    unopened: RefCell<Unopened>,
+    input: RefCell<TlsInput>,
     sending: Mutex<()>,
 }
 
@@ -149,31 +149,31 @@ impl Channel {
     }
 
     fn new(stream: Stream, connection: Option<Connection>) -> Channel {
-        let sealed = connection.map(|mut connection| {
+        let tls = connection.map(|mut connection| {
             // What waits to be sent is bounded before it comes here.
             connection.set_buffer_limit(None);
-            Rc::new(Sealed {
+            Rc::new(TlsSession {
                 connection: RefCell::new(connection),
-                unopened: RefCell::default(),
+                input: RefCell::default(),
                 sending: Mutex::new(()),
             })
         });
         Channel {
             stream,
-            sealed,
-            ciphered: Rc::default(),
+            tls,
+            noise: Rc::default(),
         }
     }
 
     /// Whether certificates encrypt it.
     pub(super) fn has_certificates(&self) -> bool {
-        self.sealed.is_some()
+        self.tls.is_some()
     }
 
     /// All that follows, in both directions, is encrypted with these keys.
     pub(super) fn encrypt(&self, cipher: Cipher) {
         // Once: a connection has one handshake.
-        let _ = self.ciphered.set(Secret {
+        let _ = self.noise.set(NoiseSession {
             cipher: RefCell::new(cipher),
             received: RefCell::default(),
             sent: RefCell::default(),
@@ -182,41 +182,41 @@ impl Channel {
 
     /// As [`Stream::receive`].
     pub(super) async fn receive(&self, buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        if let Some(secret) = self.ciphered.get() {
-            return secret.receive(&self.stream, buffer).await;
+        if let Some(session) = self.noise.get() {
+            return session.receive(&self.stream, buffer).await;
         }
-        let Some(sealed) = &self.sealed else {
+        let Some(tls) = &self.tls else {
             return self.stream.receive(buffer).await;
         };
         let mut buffer = buffer;
         loop {
-            match sealed.open(&mut buffer) {
-                Ok(opened) => {
-                    self.flush_aside(sealed);
-                    if let Some(count) = opened {
+            match tls.decrypt(&mut buffer) {
+                Ok(decrypted) => {
+                    self.spawn_flush(tls);
+                    if let Some(count) = decrypted {
                         return (Ok(count), buffer);
                     }
                 }
                 Err(error) => {
                     // The other side is to hear why, where nothing else is being sent.
-                    if let Some(turn) = sealed.sending.try_lock() {
-                        let _ = self.flush(sealed, turn).await;
+                    if let Some(guard) = tls.sending.try_lock() {
+                        let _ = self.flush(tls, guard).await;
                     }
                     return (Err(error), buffer);
                 }
             }
-            if !sealed.unopened.borrow().is_empty() {
+            if !tls.input.borrow().is_empty() {
                 continue;
             }
-            let Unopened { mut bytes, .. } = sealed.unopened.take();
+            let TlsInput { mut bytes, .. } = tls.input.take();
             bytes.resize(buffer.len(), 0);
             let (received, bytes) = self.stream.receive(bytes).await;
             match received {
                 Ok(count @ 1..) => {
-                    *sealed.unopened.borrow_mut() = Unopened {
+                    *tls.input.borrow_mut() = TlsInput {
                         bytes,
                         count,
-                        looked_at: 0,
+                        consumed: 0,
                     };
                 }
                 ended => return (ended, buffer),
@@ -226,19 +226,19 @@ impl Channel {
 
     /// As [`Stream::send`]; before TLS' own handshake is done, what is sent waits for its end.
     pub(super) async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        if let Some(secret) = self.ciphered.get() {
-            return (secret.send(&self.stream, &bytes).await, bytes);
+        if let Some(session) = self.noise.get() {
+            return (session.send(&self.stream, &bytes).await, bytes);
         }
-        let Some(sealed) = &self.sealed else {
+        let Some(tls) = &self.tls else {
             return self.stream.send(bytes).await;
         };
-        for piece in bytes.chunks(SEAL_BYTES) {
-            let sealing = sealed.connection.borrow_mut().writer().write_all(piece);
-            if let Err(error) = sealing {
+        for piece in bytes.chunks(ENCRYPT_BYTES) {
+            let written = tls.connection.borrow_mut().writer().write_all(piece);
+            if let Err(error) = written {
                 return (Err(error), bytes);
             }
-            let turn = sealed.sending.lock().await;
-            if let Err(error) = self.flush(sealed, turn).await {
+            let guard = tls.sending.lock().await;
+            if let Err(error) = self.flush(tls, guard).await {
                 return (Err(error), bytes);
             }
         }
@@ -246,25 +246,25 @@ impl Channel {
     }
 
     /// Has sent what TLS wants to be sent; whoever is sending does it.
-    fn flush_aside(&self, sealed: &Rc<Sealed>) {
-        if !sealed.connection.borrow().wants_write() || sealed.sending.try_lock().is_none() {
+    fn spawn_flush(&self, tls: &Rc<TlsSession>) {
+        if !tls.connection.borrow().wants_write() || tls.sending.try_lock().is_none() {
             return;
         }
-        let (channel, sealed) = (self.clone(), sealed.clone());
+        let (channel, tls) = (self.clone(), tls.clone());
         crate::rt::spawn(async move {
-            if let Some(turn) = sealed.sending.try_lock() {
+            if let Some(guard) = tls.sending.try_lock() {
                 // A connection that broke is noticed by who uses it.
-                let _ = channel.flush(&sealed, turn).await;
+                let _ = channel.flush(&tls, guard).await;
             }
         });
     }
 
     /// Sends what TLS wants to be sent, also what comes to it meanwhile.
-    async fn flush(&self, sealed: &Sealed, _turn: MutexGuard<'_, ()>) -> io::Result<()> {
+    async fn flush(&self, tls: &TlsSession, _guard: MutexGuard<'_, ()>) -> io::Result<()> {
         loop {
             let mut bytes = Vec::new();
             {
-                let mut connection = sealed.connection.borrow_mut();
+                let mut connection = tls.connection.borrow_mut();
                 while connection.wants_write() {
                     connection.write_tls(&mut bytes)?;
                 }
@@ -286,15 +286,15 @@ impl Channel {
     /// Where others hold it, too, or it broke.
     pub(super) fn detach(self) -> io::Result<Box<dyn Duplex>> {
         let in_use = || io::Error::other("the connection is in use");
-        let ciphered = Rc::into_inner(self.ciphered).ok_or_else(in_use)?;
-        if let Some(secret) = ciphered.into_inner() {
-            let (cipher, stream) = (secret.cipher.into_inner(), self.stream.detach()?);
-            return Ok(Box::new(Ciphered { cipher, stream }));
+        let noise = Rc::into_inner(self.noise).ok_or_else(in_use)?;
+        if let Some(session) = noise.into_inner() {
+            let (cipher, stream) = (session.cipher.into_inner(), self.stream.detach()?);
+            return Ok(Box::new(NoiseStream { cipher, stream }));
         }
-        let Some(sealed) = self.sealed else {
+        let Some(tls) = self.tls else {
             return Ok(Box::new(self.stream.detach()?));
         };
-        let connection = Rc::into_inner(sealed).ok_or_else(in_use)?.into_client()?;
+        let connection = Rc::into_inner(tls).ok_or_else(in_use)?.into_client()?;
         let stream = self.stream.detach()?;
         Ok(Box::new(StreamOwned::new(connection, stream)))
     }
@@ -305,19 +305,19 @@ pub(super) trait Duplex: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Duplex for T {}
 
-impl Secret {
+impl NoiseSession {
     async fn receive(&self, stream: &Stream, buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let mut buffer = buffer;
         loop {
-            let opened = self.cipher.borrow_mut().open(&mut buffer);
-            if !matches!(opened, Ok(0)) {
-                return (opened, buffer);
+            let decrypted = self.cipher.borrow_mut().open(&mut buffer);
+            if !matches!(decrypted, Ok(0)) {
+                return (decrypted, buffer);
             }
             let mut received = self.received.take();
             received.resize(buffer.len(), 0);
             let (result, received) = stream.receive(received).await;
             match result {
-                Ok(count @ 1..) => self.cipher.borrow_mut().take(&received[..count]),
+                Ok(count @ 1..) => self.cipher.borrow_mut().feed(&received[..count]),
                 ended => return (ended, buffer),
             }
             self.received.replace(received);
@@ -325,50 +325,50 @@ impl Secret {
     }
 
     async fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<()> {
-        for piece in bytes.chunks(SEAL_BYTES) {
-            let mut sealed = self.sent.take();
-            sealed.clear();
-            self.cipher.borrow_mut().seal(piece, &mut sealed)?;
-            let (sent, sealed) = stream.send(sealed).await;
-            self.sent.replace(sealed);
+        for piece in bytes.chunks(ENCRYPT_BYTES) {
+            let mut ciphertext = self.sent.take();
+            ciphertext.clear();
+            self.cipher.borrow_mut().seal(piece, &mut ciphertext)?;
+            let (sent, ciphertext) = stream.send(ciphertext).await;
+            self.sent.replace(ciphertext);
             sent?;
         }
         Ok(())
     }
 }
 
-impl Sealed {
+impl TlsSession {
     /// Looks at what was received. Answers how many bytes of content are in `buffer`, 0 at the end;
     /// `None` where there is nothing yet.
-    fn open(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    fn decrypt(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let mut connection = self.connection.borrow_mut();
         // What was opened before has to go first: TLS holds only so much.
-        if let Some(count) = content(&mut connection, buffer)? {
+        if let Some(count) = read_plaintext(&mut connection, buffer)? {
             return Ok(Some(count));
         }
-        let mut unopened = self.unopened.borrow_mut();
-        if unopened.is_empty() {
+        let mut input = self.input.borrow_mut();
+        if input.is_empty() {
             return Ok(None);
         }
-        unopened.looked_at += connection.read_tls(&mut unopened.rest())?;
+        input.consumed += connection.read_tls(&mut input.rest())?;
         connection.process_new_packets().map_err(io::Error::other)?;
-        content(&mut connection, buffer)
+        read_plaintext(&mut connection, buffer)
     }
 
     fn into_client(self) -> io::Result<ClientConnection> {
         let Connection::Client(mut connection) = self.connection.into_inner() else {
             return Err(io::Error::other("the connection was opened by the peer"));
         };
-        let mut unopened = self.unopened.into_inner();
-        while !unopened.is_empty() {
-            unopened.looked_at += connection.read_tls(&mut unopened.rest())?;
+        let mut input = self.input.into_inner();
+        while !input.is_empty() {
+            input.consumed += connection.read_tls(&mut input.rest())?;
             connection.process_new_packets().map_err(io::Error::other)?;
         }
         Ok(connection)
     }
 }
 
-fn content(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+fn read_plaintext(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<Option<usize>> {
     match connection.reader().read(buffer) {
         Ok(count) => Ok(Some(count)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
@@ -378,15 +378,15 @@ fn content(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<Option<
 
 /// Bytes that were received and not yet looked at: the first `count`.
 #[derive(Default)]
-struct Unopened {
+struct TlsInput {
     bytes: Vec<u8>,
     count: usize,
-    looked_at: usize,
+    consumed: usize,
 }
 
-impl Unopened {
+impl TlsInput {
     fn rest(&self) -> &[u8] {
-        &self.bytes[self.looked_at..self.count]
+        &self.bytes[self.consumed..self.count]
     }
 
     fn is_empty(&self) -> bool {

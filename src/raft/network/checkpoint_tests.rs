@@ -36,7 +36,7 @@ fn chunks(count: u8, bytes: usize) -> Vec<std::io::Result<Bytes>> {
 }
 
 #[test]
-fn a_checkpoint_is_taken_over_only_where_its_chunks_are_the_same() {
+fn checkpoint_transfer_resumes_only_with_identical_chunks() {
     run_test(async {
         let (one, two) = leader_and_member().await;
         let peer = two.peer();
@@ -45,42 +45,42 @@ fn a_checkpoint_is_taken_over_only_where_its_chunks_are_the_same() {
         let mut broken = chunks(3, 1000);
         broken.push(Err(std::io::Error::other("the disk")));
         assert!(install(checkpoint(9, broken)).await.is_err());
-        let kept = || two.transport.counters().checkpoint_bytes_received;
-        until(|| kept() == 3000).await;
+        let received = || two.transport.counters().checkpoint_bytes_received;
+        until(|| received() == 3000).await;
 
         // Other chunks under the same name: the beginning is forgotten, the next attempt is whole.
         let error = install(checkpoint(9, chunks(5, 999))).await.unwrap_err();
         assert!(error.to_string().contains("discarded a partial"), "{error}");
-        let answer = install(checkpoint(9, chunks(5, 999))).await.unwrap();
-        assert_eq!(answer.vote, vote);
+        let response = install(checkpoint(9, chunks(5, 999))).await.unwrap();
+        assert_eq!(response.vote, vote);
         let installed: Vec<Bytes> = chunks(5, 999).into_iter().flatten().collect();
         assert_eq!(two.applier.state(), installed);
-        assert_eq!(kept(), 3000 + 5 * 999);
+        assert_eq!(received(), 3000 + 5 * 999);
 
         // One that is there already is not sent again, and an empty one is one.
         install(checkpoint(9, chunks(5, 999))).await.unwrap();
-        assert_eq!(kept(), 3000 + 5 * 999);
+        assert_eq!(received(), 3000 + 5 * 999);
         install(checkpoint(12, Vec::new())).await.unwrap();
         assert!(two.applier.state().is_empty());
         // A leader of the past is told so before it sends anything.
         let old = Vote::new_committed(4, 1);
-        let mut past = checkpoint(20, chunks(1, 1));
-        past.meta.last_log_id = Some(LogId::new(
+        let mut stale = checkpoint(20, chunks(1, 1));
+        stale.meta.last_log_id = Some(LogId::new(
             LeaderId {
                 term: 4,
                 node_id: 1,
             },
             20,
         ));
-        let answer = one.transport.install(&peer, old, past).await.unwrap();
-        assert_eq!(answer.vote, vote);
+        let response = one.transport.install(&peer, old, stale).await.unwrap();
+        assert_eq!(response.vote, vote);
         assert_eq!(two.group.failure(), None);
         stop([one, two]).await;
     });
 }
 
 #[test]
-fn a_checkpoint_for_which_there_is_no_room_gives_back_what_it_took() {
+fn full_disk_discards_the_partial_checkpoint() {
     run_test(async {
         let (one, two) = leader_and_member().await;
         let peer = two.peer();
@@ -91,31 +91,31 @@ fn a_checkpoint_for_which_there_is_no_room_gives_back_what_it_took() {
         let mut broken = chunks(3, 1000);
         broken.push(Err(std::io::Error::other("the disk")));
         assert!(install(broken).await.is_err());
-        let kept = || two.transport.counters().checkpoint_bytes_received;
-        until(|| kept() == 3000).await;
+        let received = || two.transport.counters().checkpoint_bytes_received;
+        until(|| received() == 3000).await;
 
         two.transport.0.receiver.fill_disk();
         let error = install(chunks(5, 1000)).await.unwrap_err().to_string();
         assert!(error.contains("cannot store a chunk"), "{error}");
         // The next attempt finds nothing of it, and room.
         install(chunks(5, 1000)).await.unwrap();
-        assert_eq!(kept(), 3000 + 5 * 1000);
+        assert_eq!(received(), 3000 + 5 * 1000);
         assert_eq!(two.group.failure(), None);
         stop([one, two]).await;
     });
 }
 
 #[test]
-fn a_checkpoint_keeps_to_its_pace() {
+fn checkpoint_transfer_respects_the_rate_limit() {
     run_test(async {
         let (one, two) = leader_and_member().await;
         let peer = two.peer();
         one.transport.set_checkpoint_bytes_per_second(1_000_000);
-        let begun = Instant::now();
+        let started = Instant::now();
         let vote = Vote::new_committed(5, 1);
         let sent = checkpoint(9, chunks(30, 10_000));
         one.transport.install(&peer, vote, sent).await.unwrap();
-        let took = begun.elapsed();
+        let took = started.elapsed();
         assert!(took > Duration::from_millis(280), "{took:?}");
         stop([one, two]).await;
     });

@@ -10,37 +10,37 @@ use std::task::{Context, Poll, Waker};
 
 use super::channel::Channel;
 use super::counters::Counters;
-use super::frame::{Deframer, Frame, Garbage, put_frame};
-use super::handshake::{HANDSHAKE_BYTES_MAX, Refused};
+use super::frame::{Deframer, Frame, FrameError, put_frame};
+use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeError};
 use super::lane::Lane;
 
 /// Bytes asked of the kernel at once before the connection's lane is known.
 const HANDSHAKE_RECEIVE_BYTES: usize = 1024;
 
 /// Memory of a send buffer that is kept for the next ones.
-const KEPT_BYTES_MAX: usize = 1024 * 1024;
+const RETAINED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why nothing more comes.
 #[derive(Debug)]
-pub(super) enum Ended {
-    Broken(io::Error),
-    Garbage(Garbage),
+pub(super) enum ReadError {
+    Io(io::Error),
+    Protocol(FrameError),
 }
 
-impl Ended {
-    pub(super) fn into_refused(self) -> Refused {
+impl ReadError {
+    pub(super) fn into_handshake_error(self) -> HandshakeError {
         match self {
-            Ended::Broken(error) => Refused::Broken(error),
-            Ended::Garbage(garbage) => Refused::Garbage(garbage),
+            ReadError::Io(error) => HandshakeError::Io(error),
+            ReadError::Protocol(violation) => HandshakeError::Protocol(violation),
         }
     }
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ended::Broken(error) => write!(f, "{error}"),
-            Ended::Garbage(garbage) => write!(f, "{garbage}"),
+            ReadError::Io(error) => write!(f, "{error}"),
+            ReadError::Protocol(violation) => write!(f, "{violation}"),
         }
     }
 }
@@ -72,7 +72,7 @@ impl Reader {
     /// Both sides know each other: what comes from here on belongs to `lane`, and `receive_bytes`
     /// are asked of the kernel at once, at most.
     pub(super) fn admit(&mut self, lane: Lane, receive_bytes: usize) {
-        self.deframer.allow(lane.frame_bytes_max());
+        self.deframer.set_limit(lane.frame_bytes_max());
         self.receive_bytes_max = receive_bytes;
     }
 
@@ -85,7 +85,7 @@ impl Reader {
     ///
     /// # Errors
     /// Nothing comes after one.
-    pub(super) async fn next(&mut self) -> Result<Frame, Ended> {
+    pub(super) async fn next(&mut self) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
                 return Ok(frame);
@@ -93,17 +93,17 @@ impl Reader {
             let buffer = std::mem::take(&mut self.buffer);
             let (received, buffer) = self.channel.receive(buffer).await;
             self.buffer = buffer;
-            let count = received.map_err(Ended::Broken)?;
+            let count = received.map_err(ReadError::Io)?;
             if count == 0 {
                 let text = "connection closed by peer";
                 let error = io::Error::new(io::ErrorKind::UnexpectedEof, text);
-                return Err(Ended::Broken(error));
+                return Err(ReadError::Io(error));
             }
             self.counters.received(count);
             let ready = &mut self.ready;
             let bytes = &self.buffer[..count];
             let fed = self.deframer.feed(bytes, |frame| ready.push_back(frame));
-            fed.map_err(Ended::Garbage)?;
+            fed.map_err(ReadError::Protocol)?;
             if count == self.buffer.len() && count < self.receive_bytes_max {
                 let bytes = (4 * count).min(self.receive_bytes_max);
                 self.buffer.resize(bytes, 0);
@@ -118,11 +118,11 @@ impl Reader {
 pub(super) struct Outbox {
     bytes: RefCell<Vec<u8>>,
     /// Bytes that were handed to sends since the last [`Outbox::clear`].
-    handed: Cell<u64>,
+    submitted: Cell<u64>,
     closed: Cell<bool>,
     writer: RefCell<Option<Waker>>,
-    /// Waits for room ([`Outbox::poll_room`]).
-    filler: RefCell<Option<Waker>>,
+    /// Waits for room ([`Outbox::poll_capacity`]).
+    producer: RefCell<Option<Waker>>,
 }
 
 impl Outbox {
@@ -146,7 +146,7 @@ impl Outbox {
         }
         drop(bytes);
         self.wake();
-        Some(self.handed.get() + start as u64)
+        Some(self.submitted.get() + start as u64)
     }
 
     /// Bytes that wait.
@@ -155,28 +155,28 @@ impl Outbox {
     }
 
     /// Bytes that there is memory for.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         self.bytes.borrow().capacity()
     }
 
     /// Ready while no more than `bytes_max` wait.
-    pub(super) fn poll_room(&self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
+    pub(super) fn poll_capacity(&self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
         if self.len() <= bytes_max {
             return Poll::Ready(());
         }
-        *self.filler.borrow_mut() = Some(context.waker().clone());
+        *self.producer.borrow_mut() = Some(context.waker().clone());
         Poll::Pending
     }
 
     /// Whether what begins at `start` may have left this node.
-    pub(super) fn may_have_left(&self, start: u64) -> bool {
-        start < self.handed.get()
+    pub(super) fn may_have_sent(&self, start: u64) -> bool {
+        start < self.submitted.get()
     }
 
     /// Forgets what waits: the connection it was meant for is gone. A next one begins anew.
     pub(super) fn clear(&self) {
         *self.bytes.borrow_mut() = Vec::new();
-        self.handed.set(0);
+        self.submitted.set(0);
     }
 
     /// Ends the writer; what waits is not sent.
@@ -208,9 +208,10 @@ impl Outbox {
             return None;
         }
         let bytes = self.bytes.replace(spare);
-        self.handed.set(self.handed.get() + bytes.len() as u64);
-        if let Some(filler) = self.filler.borrow_mut().take() {
-            filler.wake();
+        self.submitted
+            .set(self.submitted.get() + bytes.len() as u64);
+        if let Some(producer) = self.producer.borrow_mut().take() {
+            producer.wake();
         }
         Some(bytes)
     }
@@ -226,7 +227,7 @@ impl Outbox {
             sent?;
             counters.sent(bytes.len());
             bytes.clear();
-            bytes.shrink_to(KEPT_BYTES_MAX);
+            bytes.shrink_to(RETAINED_BYTES_MAX);
             spare = bytes;
         }
         Ok(())

@@ -19,13 +19,13 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    pub(super) fn new(node_id: u64, is_own: bool, since: Instant, outbox: &Outbox) -> Self {
+    pub(super) fn new(node_id: u64, is_outbound: bool, since: Instant, outbox: &Outbox) -> Self {
         PeerConnection {
             node_id,
-            is_own,
+            is_own: is_outbound,
             age_ms: since.elapsed().as_millis() as u64,
             queued_bytes: outbox.len(),
-            room_bytes: outbox.room(),
+            room_bytes: outbox.capacity(),
         }
     }
 }
@@ -35,12 +35,12 @@ impl Transport {
     pub fn connections(&self) -> Vec<PeerConnection> {
         let links = self.0.links.borrow();
         let accepted = self.0.accepted.borrow();
-        let own = links.values().filter_map(|link| link.connection());
-        let others = accepted.values().filter_map(|one| {
+        let outbound = links.values().filter_map(|link| link.connection());
+        let inbound = accepted.values().filter_map(|one| {
             let from = one.from?;
             Some(PeerConnection::new(from, false, one.since, &one.outbox))
         });
-        let mut all: Vec<PeerConnection> = own.chain(others).collect();
+        let mut all: Vec<PeerConnection> = outbound.chain(inbound).collect();
         all.sort_by_key(|one| (one.node_id, !one.is_own, u64::MAX - one.age_ms));
         all
     }

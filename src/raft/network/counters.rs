@@ -7,11 +7,11 @@ use std::cell::Cell;
 pub struct TransportCounters {
     /// Connections dropped before they had shown that they know the cluster's secret: garbage,
     /// another secret, silence, or one too many at a time.
-    pub strangers_dropped: u64,
+    pub unauthenticated_dropped: u64,
     /// Of these, the ones that spoke our protocol with another secret.
     pub wrong_secrets: u64,
     /// Connections of peers dropped for bytes that made no sense.
-    pub garbage_dropped: u64,
+    pub protocol_errors: u64,
     /// Connections to peers made anew after one broke.
     pub reconnects: u64,
     pub bytes_sent: u64,
@@ -33,17 +33,17 @@ impl Counters {
         self.0.get()
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut TransportCounters)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut TransportCounters)) {
         let mut counters = self.0.get();
         change(&mut counters);
         self.0.set(counters);
     }
 
     pub(super) fn sent(&self, bytes: usize) {
-        self.change(|counters| counters.bytes_sent += bytes as u64);
+        self.update(|counters| counters.bytes_sent += bytes as u64);
     }
 
     pub(super) fn received(&self, bytes: usize) {
-        self.change(|counters| counters.bytes_received += bytes as u64);
+        self.update(|counters| counters.bytes_received += bytes as u64);
     }
 }

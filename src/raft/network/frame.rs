@@ -41,32 +41,32 @@ pub(super) struct Frame {
 
 /// Why bytes are no frame: the connection is of no further use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Garbage {
+pub(super) enum FrameError {
     Length(u32),
     Checksum,
     Version(u8),
     /// A frame that has no place here.
     Kind(u8),
     /// A request whose fields make no sense.
-    Content(u8),
+    Payload(u8),
 }
 
-impl fmt::Display for Garbage {
+impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Garbage::Length(length) => write!(f, "invalid frame length of {length} bytes"),
-            Garbage::Checksum => f.write_str("checksum mismatch"),
-            Garbage::Version(version) => write!(
+            FrameError::Length(length) => write!(f, "invalid frame length of {length} bytes"),
+            FrameError::Checksum => f.write_str("checksum mismatch"),
+            FrameError::Version(version) => write!(
                 f,
                 "protocol version {version}, not {VERSION}: run builds of one release on all nodes"
             ),
-            Garbage::Kind(kind) => write!(f, "an unexpected frame of kind {kind}"),
-            Garbage::Content(kind) => write!(f, "a malformed frame of kind {kind}"),
+            FrameError::Kind(kind) => write!(f, "an unexpected frame of kind {kind}"),
+            FrameError::Payload(kind) => write!(f, "a malformed frame of kind {kind}"),
         }
     }
 }
 
-impl std::error::Error for Garbage {}
+impl std::error::Error for FrameError {}
 
 /// Appends a frame whose payload `write_payload` appends. Answers whether it fits into one; where
 /// it does not, `out` is as before.
@@ -108,7 +108,7 @@ impl Deframer {
     }
 
     /// What frames may carry from here on.
-    pub(super) fn allow(&mut self, payload_bytes_max: usize) {
+    pub(super) fn set_limit(&mut self, payload_bytes_max: usize) {
         self.payload_bytes_max = payload_bytes_max;
     }
 
@@ -124,40 +124,40 @@ impl Deframer {
     pub(super) fn feed(
         &mut self,
         mut bytes: &[u8],
-        mut hand_out: impl FnMut(Frame),
-    ) -> Result<(), Garbage> {
+        mut on_frame: impl FnMut(Frame),
+    ) -> Result<(), FrameError> {
         while !bytes.is_empty() {
             if self.partial.is_empty()
-                && let Some(whole) = self.whole_bytes(bytes)?
-                && whole <= bytes.len()
+                && let Some(frame_len) = self.frame_len(bytes)?
+                && frame_len <= bytes.len()
             {
-                let (frame, rest) = bytes.split_at(whole);
+                let (frame, rest) = bytes.split_at(frame_len);
                 // A copy of its own size: what is kept of a small frame holds no large buffer.
-                hand_out(parse(Bytes::copy_from_slice(frame))?);
+                on_frame(parse(Bytes::copy_from_slice(frame))?);
                 bytes = rest;
                 continue;
             }
-            let wanted = match self.whole_bytes(&self.partial)? {
-                Some(whole) => whole,
+            let wanted = match self.frame_len(&self.partial)? {
+                Some(frame_len) => frame_len,
                 None => CHECKSUM_AT,
             };
             let missing = (wanted - self.partial.len()).min(bytes.len());
             let (front, rest) = bytes.split_at(missing);
             if self.partial.capacity() < wanted.min(RESERVE_BYTES_MAX) {
-                let whole = wanted.min(RESERVE_BYTES_MAX);
-                self.partial.reserve_exact(whole - self.partial.len());
+                let frame_len = wanted.min(RESERVE_BYTES_MAX);
+                self.partial.reserve_exact(frame_len - self.partial.len());
             }
             self.partial.extend_from_slice(front);
             bytes = rest;
-            if self.whole_bytes(&self.partial)? == Some(self.partial.len()) {
-                hand_out(parse(Bytes::from(std::mem::take(&mut self.partial)))?);
+            if self.frame_len(&self.partial)? == Some(self.partial.len()) {
+                on_frame(parse(Bytes::from(std::mem::take(&mut self.partial)))?);
             }
         }
         Ok(())
     }
 
     /// How many bytes the frame that begins with `bytes` has, where they tell.
-    fn whole_bytes(&self, bytes: &[u8]) -> Result<Option<usize>, Garbage> {
+    fn frame_len(&self, bytes: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(length) = bytes.first_chunk() else {
             return Ok(None);
         };
@@ -167,18 +167,18 @@ impl Deframer {
             Ok(counted) if (COUNTED_BYTES..=bytes_max).contains(&counted) => {
                 Ok(Some(VERSION_AT + counted))
             }
-            _ => Err(Garbage::Length(length)),
+            _ => Err(FrameError::Length(length)),
         }
     }
 }
 
 /// Reads a whole frame, whose length was checked.
-fn parse(bytes: Bytes) -> Result<Frame, Garbage> {
-    let short = Garbage::Length(bytes.len() as u32);
+fn parse(bytes: Bytes) -> Result<Frame, FrameError> {
+    let short = FrameError::Length(bytes.len() as u32);
     let checksum = bytes.get(CHECKSUM_AT..VERSION_AT).ok_or(short)?;
     let counted = bytes.get(VERSION_AT..).ok_or(short)?;
     if checksum != crc32fast::hash(counted).to_le_bytes() {
-        return Err(Garbage::Checksum);
+        return Err(FrameError::Checksum);
     }
     let id = bytes
         .get(ID_AT..)
@@ -186,7 +186,7 @@ fn parse(bytes: Bytes) -> Result<Frame, Garbage> {
         .ok_or(short)?;
     let (version, kind, id) = (bytes[VERSION_AT], bytes[KIND_AT], u64::from_le_bytes(*id));
     if version != VERSION {
-        return Err(Garbage::Version(version));
+        return Err(FrameError::Version(version));
     }
     Ok(Frame {
         kind,
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_wherever_they_are_split() {
+    fn frames_are_reassembled_from_any_split() {
         let (frames, bytes) = frames();
         for split in 0..=bytes.len() {
             let (mut deframer, mut found) = (Deframer::new(2000), Vec::new());
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_bit_is_noticed() {
+    fn a_bit_flip_in_any_byte_is_detected() {
         let (_, bytes) = frames();
         let mut rng = rand::rng();
         for at in 0..bytes.len() {
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_ends_in_an_error_and_takes_no_memory() {
+    fn random_input_fails_with_bounded_memory() {
         let mut rng = rand::rng();
         for _ in 0..20_000 {
             let noise: Vec<u8> = (0..rng.random_range(1..100))
@@ -265,14 +265,14 @@ mod tests {
         }
         let mut deframer = Deframer::new(1000);
         let http = deframer.feed(b"GET / HTTP/1.1\r\n", |_| {});
-        assert!(matches!(http, Err(Garbage::Length(_))));
+        assert!(matches!(http, Err(FrameError::Length(_))));
         let (_, mut bytes) = frames();
         bytes[VERSION_AT] = VERSION + 1;
         let checksum = crc32fast::hash(&bytes[VERSION_AT..HEADER_BYTES]);
         bytes[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
         assert_eq!(
             Deframer::new(2000).feed(&bytes, |_| {}),
-            Err(Garbage::Version(VERSION + 1))
+            Err(FrameError::Version(VERSION + 1))
         );
     }
 }

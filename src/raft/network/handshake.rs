@@ -36,20 +36,20 @@ use bytes::{Buf, BufMut, Bytes};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-use super::admission::ADVICE;
+use super::admission::SECRET_HINT;
 use super::architecture::Architecture;
 use super::channel::Channel;
 use super::connection::Reader;
-use super::frame::{Frame, Garbage, put_frame};
+use super::frame::{Frame, FrameError, put_frame};
 use super::lane::Lane;
-use super::noise::{self, Cipher, GREETING_BYTES, Greeting};
+use super::noise::{self, Cipher, Initiator, NOISE_MESSAGE_BYTES};
 use crate::catalog::version;
 
-const LETTERS: &[u8; 8] = b"quorate\n";
+const MAGIC: &[u8; 8] = b"quorate\n";
 const NONCE_BYTES: usize = 32;
 
 /// Bytes of a hello, and of a challenge.
-const HELLO_BYTES: usize = LETTERS.len() + 2 + 17 + NONCE_BYTES;
+const HELLO_BYTES: usize = MAGIC.len() + 2 + 17 + NONCE_BYTES;
 const CHALLENGE_BYTES: usize = 8 + 2 + NONCE_BYTES;
 
 /// Payload bytes of a handshake's frame, at most: a refusal's text is the longest.
@@ -63,7 +63,7 @@ const REFUSAL: u8 = 244;
 
 /// What a connection is for, and between whom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Introduction {
+pub(super) struct Hello {
     pub lane: Lane,
     pub from: u64,
     pub to: u64,
@@ -73,7 +73,7 @@ pub(super) struct Introduction {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
     /// The newest that this node speaks.
-    pub spoken: u16,
+    pub supported: u16,
     /// That of its own cluster, as far as it knows.
     pub cluster: u16,
     /// This node's.
@@ -82,41 +82,45 @@ pub(super) struct Versions {
 
 /// Why there is no connection.
 #[derive(Debug)]
-pub(super) enum Refused {
+pub(super) enum HandshakeError {
     /// It broke off, or never came about.
-    Broken(io::Error),
+    Io(io::Error),
     /// What came is none of our protocol.
-    Garbage(Garbage),
+    Protocol(FrameError),
     /// The other side does not know the secret.
-    Secret,
+    WrongSecret,
     /// It is on another machine, and there is nothing by which to know it.
-    Unknown,
+    NoCredentials,
     /// The other side speaks this version at most, and the cluster a later one.
-    TooOld { spoken: u16, cluster: u16 },
+    TooOld { supported: u16, cluster: u16 },
     /// The two nodes would compute different results in scripts.
     Architecture {
         connecting: Architecture,
         listening: Architecture,
     },
     /// The other side says why it will not.
-    Told(String),
+    Rejected(String),
     /// Another node lives there.
-    Other(u64),
+    WrongNode(u64),
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for HandshakeError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Refused::Broken(error) => write!(f, "{error}"),
-            Refused::Garbage(garbage) => write!(f, "{garbage}"),
-            Refused::Secret => f.write_str("authentication failed: wrong cluster-secret"),
-            Refused::Unknown => write!(f, "remote peer cannot be authenticated: {ADVICE}"),
-            Refused::TooOld { spoken, cluster } => write!(
+            HandshakeError::Io(error) => write!(f, "{error}"),
+            HandshakeError::Protocol(violation) => write!(f, "{violation}"),
+            HandshakeError::WrongSecret => {
+                f.write_str("authentication failed: wrong cluster-secret")
+            }
+            HandshakeError::NoCredentials => {
+                write!(f, "remote peer cannot be authenticated: {SECRET_HINT}")
+            }
+            HandshakeError::TooOld { supported, cluster } => write!(
                 f,
-                "the peer supports only up to version {spoken}, but the cluster is at {cluster}: start it with \
+                "the peer supports only up to version {supported}, but the cluster is at {cluster}: start it with \
                  this node's build, or a later one"
             ),
-            Refused::Architecture {
+            HandshakeError::Architecture {
                 connecting,
                 listening,
             } => write!(
@@ -124,16 +128,19 @@ impl std::fmt::Display for Refused {
                 "a node on {connecting} cannot connect to one on {listening}: Lua scripts are \
                  deterministic only within one CPU architecture, so all nodes but witnesses need the same"
             ),
-            Refused::Told(why) => write!(f, "refused: {why}"),
-            Refused::Other(id) => write!(f, "the address belongs to node {id}"),
+            HandshakeError::Rejected(reason) => write!(f, "refused: {reason}"),
+            HandshakeError::WrongNode(id) => write!(f, "the address belongs to node {id}"),
         }
     }
 }
 
-impl Refused {
+impl HandshakeError {
     /// Whether another secret may do.
-    pub(super) fn is_about_secret(&self) -> bool {
-        matches!(self, Refused::Secret | Refused::Told(_))
+    pub(super) fn may_be_wrong_secret(&self) -> bool {
+        matches!(
+            self,
+            HandshakeError::WrongSecret | HandshakeError::Rejected(_)
+        )
     }
 }
 
@@ -141,40 +148,43 @@ impl Refused {
 ///
 /// # Errors
 /// Where it is not let in, or the other side does not know the secret.
-pub(super) async fn present(
+pub(super) async fn initiate(
     channel: &Channel,
     reader: &mut Reader,
     secret: &[u8],
-    introduction: Introduction,
+    link_info: Hello,
     versions: Versions,
-) -> Result<u64, Refused> {
-    let mut said = hello(introduction, versions.spoken, &nonce());
-    let greeting = match secret.is_empty() || channel.has_certificates() {
+) -> Result<u64, HandshakeError> {
+    let mut transcript = encode_hello(link_info, versions.supported, &nonce());
+    let noise_init = match secret.is_empty() || channel.has_certificates() {
         true => None,
         false => {
-            let (greeting, message) = Greeting::new(secret, &said).map_err(Refused::Broken)?;
-            said.extend_from_slice(&message);
-            Some(greeting)
+            let (noise_init, message) =
+                Initiator::new(secret, &transcript).map_err(HandshakeError::Io)?;
+            transcript.extend_from_slice(&message);
+            Some(noise_init)
         }
     };
-    send(channel, HELLO, &said).await?;
+    send(channel, HELLO, &transcript).await?;
     let challenge = expect(reader, CHALLENGE).await?;
-    let (fields, answer) = split(CHALLENGE, &challenge, CHALLENGE_BYTES)?;
-    said.extend_from_slice(&challenge);
-    if let Some(greeting) = greeting {
-        let cipher = greeting.answered(answer).ok_or(Refused::Secret)?;
+    let (fields, noise_response) = split(CHALLENGE, &challenge, CHALLENGE_BYTES)?;
+    transcript.extend_from_slice(&challenge);
+    if let Some(noise_init) = noise_init {
+        let cipher = noise_init
+            .finish(noise_response)
+            .ok_or(HandshakeError::WrongSecret)?;
         encrypt(channel, reader, cipher)?;
     }
     let mut fields = fields;
-    let (node, spoken) = (fields.get_u64_le(), fields.get_u16_le());
-    if introduction.to != 0 && node != introduction.to {
-        return Err(Refused::Other(node));
+    let (node, supported) = (fields.get_u64_le(), fields.get_u16_le());
+    if link_info.to != 0 && node != link_info.to {
+        return Err(HandshakeError::WrongNode(node));
     }
-    versions.check(spoken)?;
-    let proof = code(secret, b"proof", &said).finalize_bytes();
+    versions.check(supported)?;
+    let proof = transcript_mac(secret, b"proof", &transcript).finalize_bytes();
     send_frame(channel, PROOF, versions.architecture.0, &proof).await?;
     let welcome = expect(reader, WELCOME).await?;
-    check(code(secret, b"welcome", &said), &welcome)?;
+    check(transcript_mac(secret, b"welcome", &transcript), &welcome)?;
     Ok(node)
 }
 
@@ -183,31 +193,31 @@ pub(super) async fn present(
 ///
 /// # Errors
 /// Where it is not let in.
-pub(super) async fn receive(
+pub(super) async fn accept(
     channel: &Channel,
     reader: &mut Reader,
     secrets: &[Rc<[u8]>],
     node: u64,
     versions: Versions,
-) -> Result<Introduction, Refused> {
+) -> Result<Hello, HandshakeError> {
     let hello = expect(reader, HELLO).await?;
-    let (fields, greeting) = split(HELLO, &hello, HELLO_BYTES)?;
-    let (introduction, spoken) =
-        introduction(fields).ok_or(Refused::Garbage(Garbage::Content(HELLO)))?;
+    let (fields, noise_init) = split(HELLO, &hello, HELLO_BYTES)?;
+    let (link_info, supported) =
+        decode_hello(fields).ok_or(HandshakeError::Protocol(FrameError::Payload(HELLO)))?;
     if secrets.is_empty() {
-        let text = format!("node {node} has no cluster-secret: {ADVICE}");
-        return refuse(channel, &text, Refused::Unknown).await;
+        let text = format!("node {node} has no cluster-secret: {SECRET_HINT}");
+        return reject(channel, &text, HandshakeError::NoCredentials).await;
     }
-    let another = format!("cluster-secret mismatch: {ADVICE}");
-    let Some((secrets, sealed)) = known(channel, secrets, fields, greeting) else {
-        return refuse(channel, &another, Refused::Secret).await;
+    let mismatch = format!("cluster-secret mismatch: {SECRET_HINT}");
+    let Some((secrets, noise_keys)) = match_secrets(channel, secrets, fields, noise_init) else {
+        return reject(channel, &mismatch, HandshakeError::WrongSecret).await;
     };
-    let mut challenge = Vec::with_capacity(CHALLENGE_BYTES + GREETING_BYTES);
+    let mut challenge = Vec::with_capacity(CHALLENGE_BYTES + NOISE_MESSAGE_BYTES);
     challenge.put_u64_le(node);
-    challenge.put_u16_le(versions.spoken);
+    challenge.put_u16_le(versions.supported);
     challenge.put_slice(&nonce());
-    let cipher = sealed.map(|(cipher, answer)| {
-        challenge.put_slice(&answer);
+    let cipher = noise_keys.map(|(cipher, noise_response)| {
+        challenge.put_slice(&noise_response);
         cipher
     });
     send(channel, CHALLENGE, &challenge).await?;
@@ -217,164 +227,177 @@ pub(super) async fn receive(
     let Frame {
         id, payload: proof, ..
     } = expect_frame(reader, PROOF).await?;
-    let said = [&hello[..], &challenge].concat();
-    let proves = |secret: &&Rc<[u8]>| check(code(secret, b"proof", &said), &proof).is_ok();
+    let transcript = [&hello[..], &challenge].concat();
+    let proves =
+        |secret: &&Rc<[u8]>| check(transcript_mac(secret, b"proof", &transcript), &proof).is_ok();
     let Some(secret) = secrets.iter().find(proves) else {
-        return refuse(channel, &another, Refused::Secret).await;
+        return reject(channel, &mismatch, HandshakeError::WrongSecret).await;
     };
-    if introduction.to != 0 && introduction.to != node {
-        let text = format!("this is node {node}, not {}", introduction.to);
-        return refuse(channel, &text, Refused::Other(introduction.to)).await;
+    if link_info.to != 0 && link_info.to != node {
+        let text = format!("this is node {node}, not {}", link_info.to);
+        return reject(channel, &text, HandshakeError::WrongNode(link_info.to)).await;
     }
-    if let Err(refused) = versions.check(spoken) {
-        let text = version::too_low(versions.cluster, spoken);
-        return refuse(channel, &text, refused).await;
+    if let Err(rejection) = versions.check(supported) {
+        let text = version::unsupported_message(versions.cluster, supported);
+        return reject(channel, &text, rejection).await;
     }
     let (connecting, listening) = (Architecture(id), versions.architecture);
     if !connecting.is_compatible(listening) {
-        let refused = Refused::Architecture {
+        let rejection = HandshakeError::Architecture {
             connecting,
             listening,
         };
-        return refuse(channel, &refused.to_string(), refused).await;
+        return reject(channel, &rejection.to_string(), rejection).await;
     }
-    let welcome = code(secret, b"welcome", &said).finalize_bytes();
+    let welcome = transcript_mac(secret, b"welcome", &transcript).finalize_bytes();
     send(channel, WELCOME, &welcome).await?;
-    Ok(introduction)
+    Ok(link_info)
 }
 
 /// Keys of a connection, and the greeting that the other side needs for them.
-type Sealed = Option<(Cipher, Vec<u8>)>;
+type NoiseKeys = Option<(Cipher, Vec<u8>)>;
 
 /// Which of `secrets` the other side may know, and the keys where they encrypt. `None`: none of them.
-fn known<'s>(
+fn match_secrets<'s>(
     channel: &Channel,
     secrets: &'s [Rc<[u8]>],
     fields: &[u8],
-    greeting: &[u8],
-) -> Option<(&'s [Rc<[u8]>], Sealed)> {
+    noise_init: &[u8],
+) -> Option<(&'s [Rc<[u8]>], NoiseKeys)> {
     let encrypts = |secret: &Rc<[u8]>| !secret.is_empty() && !channel.has_certificates();
-    if greeting.is_empty() {
+    if noise_init.is_empty() {
         return (!secrets.iter().any(encrypts)).then_some((secrets, None));
     }
     secrets.iter().enumerate().find_map(|(at, secret)| {
-        let sealed = encrypts(secret).then(|| noise::answer(secret, fields, greeting));
-        Some((&secrets[at..=at], Some(sealed??)))
+        let noise_keys = encrypts(secret).then(|| noise::respond(secret, fields, noise_init));
+        Some((&secrets[at..=at], Some(noise_keys??)))
     })
 }
 
 /// Encrypts all that follows. Nothing of it may be there yet: it would be taken for said in secret.
-fn encrypt(channel: &Channel, reader: &Reader, cipher: Cipher) -> Result<(), Refused> {
+fn encrypt(channel: &Channel, reader: &Reader, cipher: Cipher) -> Result<(), HandshakeError> {
     if !reader.is_empty() {
-        return Err(Refused::Garbage(Garbage::Kind(HELLO)));
+        return Err(HandshakeError::Protocol(FrameError::Kind(HELLO)));
     }
     channel.encrypt(cipher);
     Ok(())
 }
 
 /// Tells the other side why it is not let in.
-async fn refuse<T>(channel: &Channel, text: &str, refused: Refused) -> Result<T, Refused> {
+async fn reject<T>(
+    channel: &Channel,
+    text: &str,
+    rejection: HandshakeError,
+) -> Result<T, HandshakeError> {
     send(channel, REFUSAL, text.as_bytes()).await?;
-    Err(refused)
+    Err(rejection)
 }
 
 impl Versions {
     /// Refuses a node that does not speak the cluster's version.
-    fn check(self, spoken: u16) -> Result<(), Refused> {
+    fn check(self, supported: u16) -> Result<(), HandshakeError> {
         let cluster = self.cluster;
-        match spoken < cluster {
-            true => Err(Refused::TooOld { spoken, cluster }),
+        match supported < cluster {
+            true => Err(HandshakeError::TooOld { supported, cluster }),
             false => Ok(()),
         }
     }
 }
 
-fn hello(introduction: Introduction, spoken: u16, nonce: &[u8]) -> Vec<u8> {
-    let mut hello = Vec::with_capacity(HELLO_BYTES + GREETING_BYTES);
-    hello.put_slice(LETTERS);
-    hello.put_u16_le(spoken);
-    hello.put_u8(introduction.lane.number());
-    hello.put_u64_le(introduction.from);
-    hello.put_u64_le(introduction.to);
+fn encode_hello(link_info: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
+    let mut hello = Vec::with_capacity(HELLO_BYTES + NOISE_MESSAGE_BYTES);
+    hello.put_slice(MAGIC);
+    hello.put_u16_le(supported);
+    hello.put_u8(link_info.lane.number());
+    hello.put_u64_le(link_info.from);
+    hello.put_u64_le(link_info.to);
     hello.put_slice(nonce);
     hello
 }
 
 /// What a hello says, with the newest version that its sender speaks.
-fn introduction(mut fields: &[u8]) -> Option<(Introduction, u16)> {
-    fields = fields.strip_prefix(LETTERS)?;
-    let spoken = fields.get_u16_le();
+fn decode_hello(mut fields: &[u8]) -> Option<(Hello, u16)> {
+    fields = fields.strip_prefix(MAGIC)?;
+    let supported = fields.get_u16_le();
     let lane = Lane::of(fields.get_u8())?;
     let (from, to) = (fields.get_u64_le(), fields.get_u64_le());
-    let introduction = Introduction { lane, from, to };
-    (from != 0).then_some((introduction, spoken))
+    let link_info = Hello { lane, from, to };
+    (from != 0).then_some((link_info, supported))
 }
 
 fn nonce() -> [u8; NONCE_BYTES] {
     rand::random()
 }
 
-struct Code(Option<Hmac<Sha256>>);
+struct TranscriptMac(Option<Hmac<Sha256>>);
 
-fn code(secret: &[u8], word: &[u8], said: &[u8]) -> Code {
+fn transcript_mac(secret: &[u8], label: &[u8], transcript: &[u8]) -> TranscriptMac {
     // A key of any length will do: `new_from_slice` fails for none.
-    let mut code = Hmac::<Sha256>::new_from_slice(secret).ok();
-    if let Some(code) = &mut code {
-        code.update(word);
-        code.update(said);
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret).ok();
+    if let Some(mac) = &mut mac {
+        mac.update(label);
+        mac.update(transcript);
     }
-    Code(code)
+    TranscriptMac(mac)
 }
 
-impl Code {
+impl TranscriptMac {
     fn finalize_bytes(self) -> Vec<u8> {
-        let code = self.0.map(|code| code.finalize().into_bytes().to_vec());
-        code.unwrap_or_default()
+        let mac = self.0.map(|mac| mac.finalize().into_bytes().to_vec());
+        mac.unwrap_or_default()
     }
 }
 
 /// Compares in constant time.
-fn check(expected: Code, found: &[u8]) -> Result<(), Refused> {
-    let verified = expected.0.map(|code| code.verify_slice(found));
+fn check(expected: TranscriptMac, found: &[u8]) -> Result<(), HandshakeError> {
+    let verified = expected.0.map(|mac| mac.verify_slice(found));
     match verified {
         Some(Ok(())) => Ok(()),
-        _ => Err(Refused::Secret),
+        _ => Err(HandshakeError::WrongSecret),
     }
 }
 
-async fn send(channel: &Channel, kind: u8, payload: &[u8]) -> Result<(), Refused> {
+async fn send(channel: &Channel, kind: u8, payload: &[u8]) -> Result<(), HandshakeError> {
     send_frame(channel, kind, 0, payload).await
 }
 
-async fn send_frame(channel: &Channel, kind: u8, id: u64, payload: &[u8]) -> Result<(), Refused> {
+async fn send_frame(
+    channel: &Channel,
+    kind: u8,
+    id: u64,
+    payload: &[u8],
+) -> Result<(), HandshakeError> {
     let mut bytes = Vec::with_capacity(256);
     put_frame(&mut bytes, kind, id, |out| out.extend_from_slice(payload));
-    channel.send(bytes).await.0.map_err(Refused::Broken)
+    channel.send(bytes).await.0.map_err(HandshakeError::Io)
 }
 
 /// The payload of the next frame, which has to be of this kind.
-async fn expect(reader: &mut Reader, kind: u8) -> Result<Bytes, Refused> {
+async fn expect(reader: &mut Reader, kind: u8) -> Result<Bytes, HandshakeError> {
     Ok(expect_frame(reader, kind).await?.payload)
 }
 
-async fn expect_frame(reader: &mut Reader, kind: u8) -> Result<Frame, Refused> {
-    let frame = reader.next().await.map_err(|error| error.into_refused())?;
+async fn expect_frame(reader: &mut Reader, kind: u8) -> Result<Frame, HandshakeError> {
+    let frame = reader
+        .next()
+        .await
+        .map_err(|error| error.into_handshake_error())?;
     if frame.kind == REFUSAL && kind != HELLO && kind != PROOF {
         let text = String::from_utf8_lossy(&frame.payload).into_owned();
-        return Err(Refused::Told(text));
+        return Err(HandshakeError::Rejected(text));
     }
     match frame.kind == kind {
         true => Ok(frame),
-        false => Err(Refused::Garbage(Garbage::Kind(frame.kind))),
+        false => Err(HandshakeError::Protocol(FrameError::Kind(frame.kind))),
     }
 }
 
 /// The fields of a payload, and the greeting behind them, if there is one.
-fn split(kind: u8, payload: &[u8], length: usize) -> Result<(&[u8], &[u8]), Refused> {
+fn split(kind: u8, payload: &[u8], length: usize) -> Result<(&[u8], &[u8]), HandshakeError> {
     match payload.split_at_checked(length) {
-        Some((fields, greeting)) if [0, GREETING_BYTES].contains(&greeting.len()) => {
-            Ok((fields, greeting))
+        Some((fields, noise_init)) if [0, NOISE_MESSAGE_BYTES].contains(&noise_init.len()) => {
+            Ok((fields, noise_init))
         }
-        _ => Err(Refused::Garbage(Garbage::Content(kind))),
+        _ => Err(HandshakeError::Protocol(FrameError::Payload(kind))),
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::frame::Garbage;
+use super::frame::FrameError;
 use crate::limits::{
-    PEER_CALL_SILENCE_MS, PEER_CHUNK_BYTES_MAX, PEER_EVENTUAL_SILENCE_MS, PEER_FRAME_BYTES_MAX,
-    PEER_VOTE_BYTES_MAX, PEER_VOTE_SILENCE_MS,
+    PEER_CALL_TIMEOUT_MS, PEER_CHUNK_BYTES_MAX, PEER_EVENTUAL_TIMEOUT_MS, PEER_FRAME_BYTES_MAX,
+    PEER_VOTE_BYTES_MAX, PEER_VOTE_TIMEOUT_MS,
 };
 
 /// One of the connections between two nodes, in one direction: answers come back on it.
@@ -44,7 +44,7 @@ pub(super) enum Kind {
 }
 
 /// The request was served: the payload is its answer.
-pub(super) const ANSWER: u8 = 128;
+pub(super) const RESPONSE: u8 = 128;
 /// It was not: the payload says why.
 pub(super) const REFUSAL: u8 = 129;
 
@@ -74,7 +74,7 @@ impl Lane {
     ///
     /// # Errors
     /// Where it has no place on it.
-    pub(super) fn kind(self, number: u8) -> Result<Kind, Garbage> {
+    pub(super) fn kind(self, number: u8) -> Result<Kind, FrameError> {
         let kinds: &[Kind] = match self {
             Lane::Votes => &[
                 Kind::Follows,
@@ -89,7 +89,7 @@ impl Lane {
             Lane::Node | Lane::Eventual => &[Kind::Call],
         };
         let kind = kinds.iter().find(|kind| **kind as u8 == number);
-        kind.copied().ok_or(Garbage::Kind(number))
+        kind.copied().ok_or(FrameError::Kind(number))
     }
 
     /// Payload bytes of one frame, at most.
@@ -111,7 +111,7 @@ impl Lane {
     }
 
     /// The same where answers come.
-    pub(super) fn answer_bytes(self) -> usize {
+    pub(super) fn response_bytes(self) -> usize {
         match self {
             Lane::Votes | Lane::Entries | Lane::Bulk => 4 * 1024,
             Lane::Node | Lane::Eventual => 64 * 1024,
@@ -120,11 +120,11 @@ impl Lane {
 
     /// How long requests may stay unanswered, with nothing coming at all, before the connection is
     /// taken for dead.
-    pub(super) fn silence_max(self) -> Duration {
+    pub(super) fn response_timeout(self) -> Duration {
         Duration::from_millis(match self {
-            Lane::Votes => PEER_VOTE_SILENCE_MS,
-            Lane::Entries | Lane::Bulk | Lane::Node => PEER_CALL_SILENCE_MS,
-            Lane::Eventual => PEER_EVENTUAL_SILENCE_MS,
+            Lane::Votes => PEER_VOTE_TIMEOUT_MS,
+            Lane::Entries | Lane::Bulk | Lane::Node => PEER_CALL_TIMEOUT_MS,
+            Lane::Eventual => PEER_EVENTUAL_TIMEOUT_MS,
         })
     }
 }

@@ -16,33 +16,33 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use super::CallError;
-use super::admission::{Door, Strangers};
+use super::admission::{HandshakeLimiter, PeerAuth};
 use super::channel::{Channel, Tls};
 use super::connection::{Outbox, Reader};
 use super::connections::PeerConnection;
 use super::counters::Counters;
-use super::frame::{Frame, Garbage};
-use super::handshake::{self, Introduction, Refused, Versions};
-use super::lane::{ANSWER, Kind, Lane, REFUSAL};
+use super::frame::{Frame, FrameError};
+use super::handshake::{self, HandshakeError, Hello, Versions};
+use super::lane::{Kind, Lane, REFUSAL, RESPONSE};
 use crate::address::NodeAddress;
 use crate::limits::{
-    PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_MS, PEER_IDLE_MS, PEER_PATIENCE_MS,
-    PEER_QUEUED_BYTES_MAX,
+    PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_MS, PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX,
+    PEER_TCP_TIMEOUT_MS,
 };
 use crate::metrics::Histogram;
-use crate::rt::Moment;
+use crate::rt::CoreInstant;
 use crate::rt::net::{self, Stream};
 
 /// What a connection needs to know of its own node.
-pub(super) struct Own {
+pub(super) struct LocalNode {
     pub node_id: u64,
-    pub door: Door,
-    pub strangers: Rc<Strangers>,
+    pub auth: PeerAuth,
+    pub handshakes: Rc<HandshakeLimiter>,
     pub tls: Option<Tls>,
     pub counters: Rc<Counters>,
     pub versions: Cell<Versions>,
     /// How long heartbeats took to each node and back.
-    pub trips: RefCell<BTreeMap<u64, Histogram>>,
+    pub round_trips: RefCell<BTreeMap<u64, Histogram>>,
     /// Where members were found that may have left the address at which the cluster knows them.
     pub moved: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
 }
@@ -56,7 +56,7 @@ pub(super) struct Target {
 }
 
 pub(super) struct Link {
-    own: Rc<Own>,
+    local: Rc<LocalNode>,
     target: Target,
     state: RefCell<State>,
     outbox: Outbox,
@@ -64,12 +64,12 @@ pub(super) struct Link {
     request_id_next: Cell<u64>,
     /// When something was asked, or came, for the last time, by the core's own clock: one that was
     /// busy has not yet looked at what came.
-    asked: Cell<Moment>,
-    heard: Cell<Moment>,
+    last_request: Cell<CoreInstant>,
+    last_response: Cell<CoreInstant>,
     backoff_ms: Cell<u64>,
     connected_before: Cell<bool>,
     /// The next attempt goes where the node was found, if it was.
-    looks_elsewhere: Cell<bool>,
+    try_moved: Cell<bool>,
 }
 
 enum State {
@@ -86,31 +86,31 @@ enum State {
 struct Pending {
     /// Where its frame begins in the outbox.
     start: u64,
-    since: Moment,
+    since: CoreInstant,
     /// Takes as long as it takes.
-    patient: bool,
+    no_timeout: bool,
     /// Answered at once: how long that takes is the way's length.
-    is_short: bool,
-    answer: oneshot::Sender<Result<Bytes, CallError>>,
+    measures_rtt: bool,
+    response: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
 /// A request's answer, or what became of it.
-pub(super) type Waiting = oneshot::Receiver<Result<Bytes, CallError>>;
+pub(super) type ResponseReceiver = oneshot::Receiver<Result<Bytes, CallError>>;
 
 impl Link {
-    pub(super) fn new(own: Rc<Own>, target: Target) -> Rc<Self> {
+    pub(super) fn new(local: Rc<LocalNode>, target: Target) -> Rc<Self> {
         Rc::new(Link {
-            own,
+            local,
             target,
             state: RefCell::new(State::Idle),
             outbox: Outbox::default(),
             pending: RefCell::default(),
             request_id_next: Cell::new(1),
-            asked: Cell::new(Moment::now()),
-            heard: Cell::new(Moment::now()),
+            last_request: Cell::new(CoreInstant::now()),
+            last_response: Cell::new(CoreInstant::now()),
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
             connected_before: Cell::new(false),
-            looks_elsewhere: Cell::new(false),
+            try_moved: Cell::new(false),
         })
     }
 
@@ -122,11 +122,11 @@ impl Link {
         self: &Rc<Self>,
         kind: Kind,
         write_payload: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<Waiting, CallError> {
-        let now = Moment::now();
-        self.asked.set(now);
+    ) -> Result<ResponseReceiver, CallError> {
+        let now = CoreInstant::now();
+        self.last_request.set(now);
         self.make_connection(now.real)?;
-        let not_sent = |why: &str| Err(CallError::NotSent(format!("{}: {why}", self.name())));
+        let not_sent = |reason: &str| Err(CallError::NotSent(format!("{}: {reason}", self.name())));
         if self.outbox.len() > PEER_QUEUED_BYTES_MAX {
             return not_sent("send queue full");
         }
@@ -136,22 +136,22 @@ impl Link {
             return not_sent("the request is too large");
         };
         self.request_id_next.set(id + 1);
-        let (answer, waiting) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         let pending = Pending {
             start,
             since: now,
-            patient: kind == Kind::Install,
-            is_short: matches!(kind, Kind::Heartbeat | Kind::Follows),
-            answer,
+            no_timeout: kind == Kind::Install,
+            measures_rtt: matches!(kind, Kind::Heartbeat | Kind::Follows),
+            response,
         };
         self.pending.borrow_mut().insert(id, pending);
-        Ok(waiting)
+        Ok(receiver)
     }
 
     /// Has a connection before anything is asked, if there is none. One that cannot be had is tried again with
     /// the next call.
-    pub(super) fn keep_warm(self: &Rc<Self>, now: Moment) {
-        self.asked.set(now);
+    pub(super) fn keep_warm(self: &Rc<Self>, now: CoreInstant) {
+        self.last_request.set(now);
         // Why not is said where something is asked.
         let _ = self.make_connection(now.real);
     }
@@ -169,7 +169,7 @@ impl Link {
             crate::rt::spawn(self.clone().run());
         }
         match &*self.state.borrow() {
-            State::Down(_, why) => Err(CallError::NotSent(why.to_string())),
+            State::Down(_, reason) => Err(CallError::NotSent(reason.to_string())),
             State::Closed => Err(CallError::NotSent("this node is stopping".into())),
             State::Idle | State::Connecting | State::Up(..) => Ok(()),
         }
@@ -185,24 +185,24 @@ impl Link {
     /// One connection, from the attempt to its end.
     async fn run(self: Rc<Self>) {
         let deadline = Duration::from_millis(PEER_CONNECT_MS);
-        let connected = match net::within(deadline, self.connect()).await {
+        let connected = match net::with_timeout(deadline, self.connect()).await {
             Some(connected) => connected,
             None => Err("timed out".to_string()),
         };
-        let begun = Instant::now();
-        let why = match connected {
+        let started = Instant::now();
+        let reason = match connected {
             Ok((channel, reader)) => {
-                let why = self.serve(&channel, reader).await;
+                let reason = self.serve(&channel, reader).await;
                 channel.stream().shutdown();
-                why
+                reason
             }
-            Err(why) => why,
+            Err(reason) => reason,
         };
         // A connection that held for a while was a good one: the next may be tried at once.
-        if begun.elapsed() > Duration::from_millis(PEER_CONNECT_MS) {
+        if started.elapsed() > Duration::from_millis(PEER_CONNECT_MS) {
             self.backoff_ms.set(PEER_BACKOFF_MS_MIN);
         }
-        self.fall(&why);
+        self.on_disconnect(&reason);
     }
 
     /// One connection, its handshake made.
@@ -211,11 +211,11 @@ impl Link {
         let found = net::resolve(&address.host, address.peer_port).await;
         let found = found.map_err(|error| error.to_string())?;
         let mut refused = None;
-        for secret in self.own.door.secrets() {
+        for secret in self.local.auth.secrets() {
             let stream = connect_any(&found).await?;
-            match self.introduce(stream, &address.host, &secret).await {
-                Err(why) if why.is_about_secret() => refused = Some(why),
-                introduced => return introduced.map_err(|refused| refused.to_string()),
+            match self.handshake(stream, &address.host, &secret).await {
+                Err(reason) if reason.may_be_wrong_secret() => refused = Some(reason),
+                result => return result.map_err(|refused| refused.to_string()),
             }
         }
         Err(refused.map_or_else(String::new, |refused| refused.to_string()))
@@ -224,32 +224,32 @@ impl Link {
     /// Where the node is tried next: in turn where it should be, and where it was found.
     fn next_address(&self) -> NodeAddress {
         let known = (self.target.id, self.target.address.clone());
-        let looks_elsewhere = self.looks_elsewhere.replace(!self.looks_elsewhere.get());
-        let moved = self.own.moved.borrow();
-        let found = moved.get(&known).filter(|_| looks_elsewhere).cloned();
+        let try_moved = self.try_moved.replace(!self.try_moved.get());
+        let moved = self.local.moved.borrow();
+        let found = moved.get(&known).filter(|_| try_moved).cloned();
         found.unwrap_or(known.1)
     }
 
-    async fn introduce(
+    async fn handshake(
         &self,
         stream: Stream,
         host: &str,
         secret: &[u8],
-    ) -> Result<(Channel, Reader), Refused> {
-        let patience = Duration::from_millis(PEER_PATIENCE_MS);
-        stream.set_patience(patience).map_err(Refused::Broken)?;
-        let channel =
-            Channel::connecting(stream, self.own.tls.as_ref(), host).map_err(Refused::Broken)?;
-        let mut reader = Reader::new(channel.clone(), self.own.counters.clone());
-        let introduction = Introduction {
+    ) -> Result<(Channel, Reader), HandshakeError> {
+        let timeout = Duration::from_millis(PEER_TCP_TIMEOUT_MS);
+        stream.set_timeout(timeout).map_err(HandshakeError::Io)?;
+        let channel = Channel::connecting(stream, self.local.tls.as_ref(), host)
+            .map_err(HandshakeError::Io)?;
+        let mut reader = Reader::new(channel.clone(), self.local.counters.clone());
+        let hello = Hello {
             lane: self.target.lane,
-            from: self.own.node_id,
+            from: self.local.node_id,
             to: self.target.id,
         };
-        let versions = self.own.versions.get();
-        handshake::present(&channel, &mut reader, secret, introduction, versions).await?;
-        self.own.strangers.note_member(channel.stream());
-        reader.admit(self.target.lane, self.target.lane.answer_bytes());
+        let versions = self.local.versions.get();
+        handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
+        self.local.handshakes.record_member(channel.stream());
+        reader.admit(self.target.lane, self.target.lane.response_bytes());
         Ok((channel, reader))
     }
 
@@ -262,18 +262,18 @@ impl Link {
             }
             *state = State::Up(channel.stream().clone(), Instant::now());
         }
-        self.heard.set(Moment::now());
+        self.last_response.set(CoreInstant::now());
         if self.connected_before.replace(true) {
-            self.own
+            self.local
                 .counters
-                .change(|counters| counters.reconnects += 1);
+                .update(|counters| counters.reconnects += 1);
         }
-        let written = std::pin::pin!(self.outbox.write_to(channel, &self.own.counters));
+        let written = std::pin::pin!(self.outbox.write_to(channel, &self.local.counters));
         let read = std::pin::pin!(self.read(reader));
         match select(written, read).await {
             Either::Left((Ok(()), _)) => "connection closed".to_string(),
             Either::Left((Err(error), _)) => error.to_string(),
-            Either::Right((why, _)) => why,
+            Either::Right((reason, _)) => reason,
         }
     }
 
@@ -281,79 +281,79 @@ impl Link {
         loop {
             match reader.next().await {
                 Ok(frame) => {
-                    self.heard.set(Moment::now());
-                    if let Err(garbage) = self.answer(frame) {
-                        let counters = &self.own.counters;
-                        counters.change(|counters| counters.garbage_dropped += 1);
-                        return garbage.to_string();
+                    self.last_response.set(CoreInstant::now());
+                    if let Err(violation) = self.on_response(frame) {
+                        let counters = &self.local.counters;
+                        counters.update(|counters| counters.protocol_errors += 1);
+                        return violation.to_string();
                     }
                 }
-                Err(ended) => return ended.to_string(),
+                Err(error) => return error.to_string(),
             }
         }
     }
 
-    fn answer(&self, frame: Frame) -> Result<(), Garbage> {
+    fn on_response(&self, frame: Frame) -> Result<(), FrameError> {
         let result = match frame.kind {
-            ANSWER => Ok(frame.payload),
+            RESPONSE => Ok(frame.payload),
             REFUSAL => {
                 let text = String::from_utf8_lossy(&frame.payload).into_owned();
                 Err(CallError::Refused(text))
             }
-            kind => return Err(Garbage::Kind(kind)),
+            kind => return Err(FrameError::Kind(kind)),
         };
         // One that nobody waits for any more is no news.
         if let Some(pending) = self.pending.borrow_mut().remove(&frame.id) {
-            if pending.is_short {
+            if pending.measures_rtt {
                 let ns = pending.since.real.elapsed().as_nanos() as u64;
-                let mut trips = self.own.trips.borrow_mut();
-                trips.entry(self.target.id).or_default().record(ns);
+                let mut round_trips = self.local.round_trips.borrow_mut();
+                round_trips.entry(self.target.id).or_default().record(ns);
             }
-            let _ = pending.answer.send(result);
+            let _ = pending.response.send(result);
         }
         Ok(())
     }
 
     /// The connection is gone, or did not come about.
-    fn fall(&self, why: &str) {
-        let why: Rc<str> = format!("{}: {why}", self.name()).into();
+    fn on_disconnect(&self, reason: &str) {
+        let reason: Rc<str> = format!("{}: {reason}", self.name()).into();
         let pause = Duration::from_millis(self.backoff_ms.get());
         let next_ms = (self.backoff_ms.get() * 2).min(PEER_BACKOFF_MS_MAX);
         self.backoff_ms.set(next_ms);
         let mut state = self.state.borrow_mut();
         if !matches!(*state, State::Closed) {
-            *state = State::Down(Instant::now() + pause, why.clone());
+            *state = State::Down(Instant::now() + pause, reason.clone());
         }
         drop(state);
         let pending = std::mem::take(&mut *self.pending.borrow_mut());
         for request in pending.into_values() {
-            let error = match self.outbox.may_have_left(request.start) {
-                true => CallError::Unanswered(why.to_string()),
-                false => CallError::NotSent(why.to_string()),
+            let error = match self.outbox.may_have_sent(request.start) {
+                true => CallError::NoResponse(reason.to_string()),
+                false => CallError::NotSent(reason.to_string()),
             };
-            let _ = request.answer.send(Err(error));
+            let _ = request.response.send(Err(error));
         }
         self.outbox.clear();
-        tracing::debug!("connection ({:?}) to {why}", self.target.lane);
+        tracing::debug!("connection ({:?}) to {reason}", self.target.lane);
     }
 
     /// Looks whether the connection is dead, or not needed. Answers whether the link may be
     /// forgotten.
-    pub(super) fn look_after(&self, now: Moment) -> bool {
-        let unused = now - self.asked.get() > Duration::from_millis(PEER_IDLE_MS);
+    pub(super) fn sweep(&self, now: CoreInstant) -> bool {
+        let unused = now - self.last_request.get() > Duration::from_millis(PEER_IDLE_MS);
         let stream = match &*self.state.borrow() {
             State::Up(stream, _) => stream.clone(),
             State::Connecting => return false,
             State::Idle | State::Down(..) | State::Closed => return unused,
         };
-        let silence_max = self.target.lane.silence_max();
+        let timeout = self.target.lane.response_timeout();
         let pending = self.pending.borrow();
         let oldest = pending
             .values()
-            .find(|request| !request.patient)
+            .find(|request| !request.no_timeout)
             .map(|request| request.since);
-        let silent = now - self.heard.get() > silence_max;
-        let dead = silent && oldest.is_some_and(|since| now - since > silence_max);
+        let silent = now - self.last_response.get() > timeout;
+        let dead = silent && oldest.is_some_and(|since| now - since > timeout);
         if dead || (unused && pending.is_empty()) {
             stream.shutdown();
         }
@@ -391,7 +391,7 @@ async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     };
     let part = Duration::from_millis(PEER_CONNECT_MS) / addresses.len() as u32;
     for address in others {
-        if let Some(Ok(stream)) = net::within(part, Stream::connect(*address)).await {
+        if let Some(Ok(stream)) = net::with_timeout(part, Stream::connect(*address)).await {
             return Ok(stream);
         }
     }
@@ -405,10 +405,12 @@ async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
 }
 
 /// The answer as a future, whatever became of the request.
-pub(super) async fn answered(requested: Result<Waiting, CallError>) -> Result<Bytes, CallError> {
+pub(super) async fn await_response(
+    requested: Result<ResponseReceiver, CallError>,
+) -> Result<Bytes, CallError> {
     match requested?.await {
-        Ok(answer) => answer,
-        Err(_canceled) => Err(CallError::Unanswered("this node is stopping".into())),
+        Ok(response) => response,
+        Err(_canceled) => Err(CallError::NoResponse("this node is stopping".into())),
     }
 }
 
@@ -417,21 +419,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_swallows_everything_leaves_time_for_the_next() {
+    fn unresponsive_address_leaves_time_for_the_next() {
         net::run_test(async {
             let any = "127.0.0.1:0".parse().unwrap();
             // Its queue of connections is full, and nobody takes any: what comes now is dropped.
             let full = crate::rt::socket::listen(any, 0).unwrap();
-            let deaf = full.local_addr().unwrap();
-            let patience = Duration::from_millis(50);
+            let unresponsive = full.local_addr().unwrap();
+            let timeout = Duration::from_millis(50);
             let mut queued = Vec::new();
-            while let Ok(stream) = std::net::TcpStream::connect_timeout(&deaf, patience) {
+            while let Ok(stream) = std::net::TcpStream::connect_timeout(&unresponsive, timeout) {
                 queued.push(stream);
             }
             let listener = net::Listener::bind(any).unwrap();
-            let addresses = [deaf, listener.address().unwrap()];
+            let addresses = [unresponsive, listener.address().unwrap()];
             let time = Duration::from_millis(PEER_CONNECT_MS);
-            let connected = net::within(time, connect_any(&addresses)).await;
+            let connected = net::with_timeout(time, connect_any(&addresses)).await;
             let stream = connected.expect("in time").unwrap();
             assert_eq!(stream.peer(), Some(addresses[1]));
         });

@@ -29,7 +29,6 @@
 //! (`discovery/`), and noticing that certificates were renewed (a node reads them at its start).
 
 mod admission;
-pub mod answer;
 mod architecture;
 mod channel;
 mod connection;
@@ -43,12 +42,13 @@ mod noise;
 mod receiving;
 mod repeater;
 mod requests;
-#[cfg(test)]
-mod secured_tests;
+pub mod response;
 mod sending;
 mod serving;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tls_tests;
 mod transport;
 mod warm;
 
@@ -70,7 +70,7 @@ pub enum CallError {
     /// The request did not leave this node: it was surely not served.
     NotSent(String),
     /// No answer came: it may have been served.
-    Unanswered(String),
+    NoResponse(String),
     /// The node says no, and why: as its [`PeerHandler`] has it.
     Refused(String),
 }
@@ -78,9 +78,9 @@ pub enum CallError {
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallError::NotSent(why) => write!(f, "not sent: {why}"),
-            CallError::Unanswered(why) => write!(f, "no answer: {why}"),
-            CallError::Refused(why) => write!(f, "refused: {why}"),
+            CallError::NotSent(reason) => write!(f, "not sent: {reason}"),
+            CallError::NoResponse(reason) => write!(f, "no answer: {reason}"),
+            CallError::Refused(reason) => write!(f, "refused: {reason}"),
         }
     }
 }

@@ -23,64 +23,68 @@ use snow::{Builder, HandshakeState, TransportState};
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
 /// Tells the key of this use from any other that the secret may have.
-const PURPOSE: &[u8] = b"quorate, what nodes say to each other, 1";
+const KEY_LABEL: &[u8] = b"quorate, what nodes say to each other, 1";
 
 /// A message of the handshake: a public key that serves once, and a code.
-pub(super) const GREETING_BYTES: usize = 32 + CODE_BYTES;
+pub(super) const NOISE_MESSAGE_BYTES: usize = 32 + TAG_BYTES;
 
 const LENGTH_BYTES: usize = 2;
-const CODE_BYTES: usize = 16;
-const CONTENT_BYTES_MAX: usize = u16::MAX as usize - CODE_BYTES;
+const TAG_BYTES: usize = 16;
+const PLAINTEXT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
 
-fn key_of(secret: &[u8]) -> [u8; 32] {
+fn derive_key(secret: &[u8]) -> [u8; 32] {
     // A key of any length will do: `new_from_slice` fails for none.
     let mut key = [0; 32];
-    if let Ok(mut code) = Hmac::<Sha256>::new_from_slice(secret) {
-        code.update(PURPOSE);
-        key.copy_from_slice(&code.finalize().into_bytes());
+    if let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(secret) {
+        mac.update(KEY_LABEL);
+        key.copy_from_slice(&mac.finalize().into_bytes());
     }
     key
 }
 
-/// One side of a handshake that covers `said`, which both sides know.
-fn begin(secret: &[u8], said: &[u8], is_first: bool) -> Result<HandshakeState, snow::Error> {
-    let key = key_of(secret);
+/// One side of a handshake that covers `prologue`, which both sides know.
+fn handshake_state(
+    secret: &[u8],
+    prologue: &[u8],
+    is_initiator: bool,
+) -> Result<HandshakeState, snow::Error> {
+    let key = derive_key(secret);
     let builder = Builder::new(PATTERN.parse()?);
-    let builder = builder.psk(0, &key)?.prologue(said)?;
-    match is_first {
+    let builder = builder.psk(0, &key)?.prologue(prologue)?;
+    match is_initiator {
         true => builder.build_initiator(),
         false => builder.build_responder(),
     }
 }
 
 /// The side that speaks first, until it is answered.
-pub(super) struct Greeting(HandshakeState);
+pub(super) struct Initiator(HandshakeState);
 
-impl Greeting {
+impl Initiator {
     /// Answers with the message to be sent.
-    pub(super) fn new(secret: &[u8], said: &[u8]) -> io::Result<(Greeting, Vec<u8>)> {
-        let begun = || -> Result<_, snow::Error> {
-            let mut side = begin(secret, said, true)?;
-            let mut message = vec![0; GREETING_BYTES];
+    pub(super) fn new(secret: &[u8], prologue: &[u8]) -> io::Result<(Initiator, Vec<u8>)> {
+        let start = || -> Result<_, snow::Error> {
+            let mut side = handshake_state(secret, prologue, true)?;
+            let mut message = vec![0; NOISE_MESSAGE_BYTES];
             side.write_message(&[], &mut message)?;
-            Ok((Greeting(side), message))
+            Ok((Initiator(side), message))
         };
-        begun().map_err(io::Error::other)
+        start().map_err(io::Error::other)
     }
 
     /// Takes the answer. `None`: whoever sent it does not know the secret.
-    pub(super) fn answered(mut self, answer: &[u8]) -> Option<Cipher> {
-        self.0.read_message(answer, &mut []).ok()?;
+    pub(super) fn finish(mut self, response: &[u8]) -> Option<Cipher> {
+        self.0.read_message(response, &mut []).ok()?;
         self.0.into_transport_mode().ok().map(Cipher::new)
     }
 }
 
 /// Answers a greeting: with the message to be sent. `None`: whoever sent it does not know the secret. That he
 /// does is certain only once he has sent something behind that: a greeting may be somebody else's, repeated.
-pub(super) fn answer(secret: &[u8], said: &[u8], greeting: &[u8]) -> Option<(Cipher, Vec<u8>)> {
-    let mut side = begin(secret, said, false).ok()?;
-    side.read_message(greeting, &mut []).ok()?;
-    let mut message = vec![0; GREETING_BYTES];
+pub(super) fn respond(secret: &[u8], prologue: &[u8], init: &[u8]) -> Option<(Cipher, Vec<u8>)> {
+    let mut side = handshake_state(secret, prologue, false).ok()?;
+    side.read_message(init, &mut []).ok()?;
+    let mut message = vec![0; NOISE_MESSAGE_BYTES];
     side.write_message(&[], &mut message).ok()?;
     Some((Cipher::new(side.into_transport_mode().ok()?), message))
 }
@@ -88,11 +92,11 @@ pub(super) fn answer(secret: &[u8], said: &[u8], greeting: &[u8]) -> Option<(Cip
 /// A connection's keys, and what came and was not taken.
 pub(super) struct Cipher {
     keys: TransportState,
-    came: Vec<u8>,
-    /// Bytes of `came` that are done with.
-    looked_at: usize,
+    input: Vec<u8>,
+    /// Bytes of `input` that are done with.
+    consumed: usize,
     /// A message that was longer than the buffer it was asked for with, and how much of it was taken.
-    content: Vec<u8>,
+    plaintext: Vec<u8>,
     taken: usize,
 }
 
@@ -100,20 +104,20 @@ impl Cipher {
     fn new(keys: TransportState) -> Cipher {
         Cipher {
             keys,
-            came: Vec::new(),
-            looked_at: 0,
-            content: Vec::new(),
+            input: Vec::new(),
+            consumed: 0,
+            plaintext: Vec::new(),
             taken: 0,
         }
     }
 
-    /// Appends to `out` what goes over the wire for `content`.
+    /// Appends to `out` what goes over the wire for `plaintext`.
     ///
     /// # Errors
     /// After 2^64 messages.
-    pub(super) fn seal(&mut self, content: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-        for piece in content.chunks(CONTENT_BYTES_MAX) {
-            let (at, length) = (out.len(), piece.len() + CODE_BYTES);
+    pub(super) fn seal(&mut self, plaintext: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+        for piece in plaintext.chunks(PLAINTEXT_BYTES_MAX) {
+            let (at, length) = (out.len(), piece.len() + TAG_BYTES);
             out.extend_from_slice(&(length as u16).to_le_bytes());
             out.resize(at + LENGTH_BYTES + length, 0);
             let sealed = self
@@ -125,8 +129,8 @@ impl Cipher {
     }
 
     /// Takes in what came over the wire.
-    pub(super) fn take(&mut self, bytes: &[u8]) {
-        self.came.extend_from_slice(bytes);
+    pub(super) fn feed(&mut self, bytes: &[u8]) {
+        self.input.extend_from_slice(bytes);
     }
 
     /// Puts content into the front of `buffer`. Answers how much; 0 where no message has come whole.
@@ -136,7 +140,7 @@ impl Cipher {
     pub(super) fn open(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut count = 0;
         while count < buffer.len() {
-            let rest = &self.content[self.taken..];
+            let rest = &self.plaintext[self.taken..];
             if !rest.is_empty() {
                 let length = rest.len().min(buffer.len() - count);
                 buffer[count..count + length].copy_from_slice(&rest[..length]);
@@ -144,49 +148,49 @@ impl Cipher {
                 count += length;
                 continue;
             }
-            let Some((message, end)) = next_message(&self.came, self.looked_at) else {
+            let Some((message, end)) = next_message(&self.input, self.consumed) else {
                 break;
             };
-            let place = &mut buffer[count..];
-            count += match place.len() >= message.len() {
-                true => self.keys.read_message(message, place),
+            let destination = &mut buffer[count..];
+            count += match destination.len() >= message.len() {
+                true => self.keys.read_message(message, destination),
                 false => {
-                    self.content.resize(message.len(), 0);
-                    let opened = self.keys.read_message(message, &mut self.content);
-                    self.content.truncate(*opened.as_ref().unwrap_or(&0));
+                    self.plaintext.resize(message.len(), 0);
+                    let opened = self.keys.read_message(message, &mut self.plaintext);
+                    self.plaintext.truncate(*opened.as_ref().unwrap_or(&0));
                     self.taken = 0;
                     opened.map(|_| 0)
                 }
             }
             .map_err(io::Error::other)?;
-            self.looked_at = end;
+            self.consumed = end;
         }
-        if self.looked_at == self.came.len() {
-            self.came.clear();
-            self.looked_at = 0;
-        } else if self.looked_at > self.came.len() / 2 {
-            self.came.drain(..self.looked_at);
-            self.looked_at = 0;
+        if self.consumed == self.input.len() {
+            self.input.clear();
+            self.consumed = 0;
+        } else if self.consumed > self.input.len() / 2 {
+            self.input.drain(..self.consumed);
+            self.consumed = 0;
         }
         Ok(count)
     }
 }
 
 /// The message that begins at `at`, and where it ends; `None` where it has not come whole.
-fn next_message(came: &[u8], at: usize) -> Option<(&[u8], usize)> {
-    let length = came.get(at..at + LENGTH_BYTES)?.try_into().ok()?;
-    let begin = at + LENGTH_BYTES;
-    let end = begin + usize::from(u16::from_le_bytes(length));
-    Some((came.get(begin..end)?, end))
+fn next_message(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
+    let length = input.get(at..at + LENGTH_BYTES)?.try_into().ok()?;
+    let start = at + LENGTH_BYTES;
+    let end = start + usize::from(u16::from_le_bytes(length));
+    Some((input.get(start..end)?, end))
 }
 
 /// A connection that a thread uses, whose socket does not wait.
-pub(super) struct Ciphered {
+pub(super) struct NoiseStream {
     pub cipher: Cipher,
     pub stream: TcpStream,
 }
 
-impl Read for Ciphered {
+impl Read for NoiseStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let opened = self.cipher.open(buffer)?;
@@ -196,19 +200,19 @@ impl Read for Ciphered {
             let mut bytes = [0; 1024];
             match self.stream.read(&mut bytes)? {
                 0 => return Ok(0),
-                count => self.cipher.take(&bytes[..count]),
+                count => self.cipher.feed(&bytes[..count]),
             }
         }
     }
 }
 
-impl Write for Ciphered {
+impl Write for NoiseStream {
     /// Sends all of it. Behind an error, nothing more may be written.
-    fn write(&mut self, content: &[u8]) -> io::Result<usize> {
-        let mut sealed = Vec::with_capacity(content.len() + 64);
-        self.cipher.seal(content, &mut sealed)?;
+    fn write(&mut self, plaintext: &[u8]) -> io::Result<usize> {
+        let mut sealed = Vec::with_capacity(plaintext.len() + 64);
+        self.cipher.seal(plaintext, &mut sealed)?;
         self.stream.write_all(&sealed)?;
-        Ok(content.len())
+        Ok(plaintext.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -221,50 +225,50 @@ mod tests {
     use super::*;
 
     fn pair(secret: &[u8]) -> (Cipher, Cipher) {
-        let (greeting, message) = Greeting::new(secret, b"said").unwrap();
-        assert_eq!(message.len(), GREETING_BYTES);
-        let (listening, answered) = answer(secret, b"said", &message).unwrap();
-        (greeting.answered(&answered).unwrap(), listening)
+        let (init, message) = Initiator::new(secret, b"said").unwrap();
+        assert_eq!(message.len(), NOISE_MESSAGE_BYTES);
+        let (listening, response) = respond(secret, b"said", &message).unwrap();
+        (init.finish(&response).unwrap(), listening)
     }
 
     #[test]
-    fn what_is_sealed_is_opened_however_it_comes() {
+    fn ciphertext_decrypts_with_any_chunk_and_buffer_size() {
         let (mut one, mut other) = pair(b"secret");
-        let content: Vec<u8> = (0..300_000u32).map(|at| (at / 3) as u8).collect();
-        for (step, room) in [(1_000_000, 1_000_000), (7000, 4096), (100_000, 70_000)] {
+        let plaintext: Vec<u8> = (0..300_000u32).map(|at| (at / 3) as u8).collect();
+        for (step, buffer_len) in [(1_000_000, 1_000_000), (7000, 4096), (100_000, 70_000)] {
             let mut sealed = Vec::new();
-            one.seal(&content, &mut sealed).unwrap();
-            assert!(!sealed.windows(64).any(|part| part == &content[..64]));
-            let (mut opened, mut buffer) = (Vec::new(), vec![0; room]);
+            one.seal(&plaintext, &mut sealed).unwrap();
+            assert!(!sealed.windows(64).any(|part| part == &plaintext[..64]));
+            let (mut opened, mut buffer) = (Vec::new(), vec![0; buffer_len]);
             for bytes in sealed.chunks(step) {
-                other.take(bytes);
+                other.feed(bytes);
                 while let count @ 1.. = other.open(&mut buffer).unwrap() {
                     opened.extend_from_slice(&buffer[..count]);
                 }
             }
-            assert!(opened == content, "{step} bytes at a time");
+            assert!(opened == plaintext, "{step} bytes at a time");
             // And back.
             std::mem::swap(&mut one, &mut other);
         }
     }
 
     #[test]
-    fn nobody_without_the_secret_gets_in_nor_is_believed() {
-        let (greeting, message) = Greeting::new(b"secret", b"said").unwrap();
-        assert!(answer(b"another", b"said", &message).is_none());
-        assert!(answer(b"secret", b"heard", &message).is_none());
-        assert!(answer(b"secret", b"said", &message[1..]).is_none());
-        let (_, answered) = answer(b"secret", b"said", &message).unwrap();
-        let mut changed = answered.clone();
-        changed[GREETING_BYTES - 1] ^= 1;
-        assert!(greeting.answered(&changed).is_none());
+    fn wrong_secrets_tampering_and_replays_are_rejected() {
+        let (init, message) = Initiator::new(b"secret", b"said").unwrap();
+        assert!(respond(b"another", b"said", &message).is_none());
+        assert!(respond(b"secret", b"heard", &message).is_none());
+        assert!(respond(b"secret", b"said", &message[1..]).is_none());
+        let (_, response) = respond(b"secret", b"said", &message).unwrap();
+        let mut changed = response.clone();
+        changed[NOISE_MESSAGE_BYTES - 1] ^= 1;
+        assert!(init.finish(&changed).is_none());
 
         for at in [0, 1, 2, 20] {
             let (mut one, mut other) = pair(b"secret");
             let mut sealed = Vec::new();
             one.seal(b"a word", &mut sealed).unwrap();
             sealed[at] ^= 1;
-            other.take(&sealed);
+            other.feed(&sealed);
             let opened = other.open(&mut [0; 100]);
             assert!(matches!(opened, Err(_) | Ok(0)), "{at}: {opened:?}");
         }
@@ -272,7 +276,7 @@ mod tests {
         let (mut one, mut other) = pair(b"secret");
         let mut sealed = Vec::new();
         one.seal(b"a word", &mut sealed).unwrap();
-        other.take(&[&sealed[..], &sealed].concat());
+        other.feed(&[&sealed[..], &sealed].concat());
         assert!(other.open(&mut [0; 100]).is_err());
     }
 }

@@ -23,9 +23,9 @@ use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 
 use super::counters::Counters;
-use super::sending::{Announced, Had};
-use super::serving::{Served, refuse, written};
-use crate::limits::{PEER_CHECKPOINT_KEPT_MS, PEER_CHUNK_BYTES_MAX};
+use super::sending::{AnnounceResponse, ChunkProgress};
+use super::serving::{ResponseFuture, encode_response, reject};
+use crate::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
 use crate::raft::Group;
 use crate::raft::applier::Chunks;
 use crate::raft::lineage::hide_later_group;
@@ -54,7 +54,7 @@ struct Receiving {
     scratch_bytes: u64,
     chunks: u64,
     checksum: Hasher,
-    heard: Instant,
+    last_active: Instant,
     installing: Option<Installing>,
 }
 
@@ -76,10 +76,10 @@ impl Receiver {
         connection: u64,
         vote: Vote,
         meta: Meta,
-    ) -> Served {
+    ) -> ResponseFuture {
         async move {
             let announced = self.announced(&group, connection, vote, meta).await?;
-            written(Ok::<_, String>(announced), |out, announced| {
+            encode_response(Ok::<_, String>(announced), |out, announced| {
                 announced.put(out);
             })
         }
@@ -92,17 +92,17 @@ impl Receiver {
         connection: u64,
         vote: Vote,
         meta: Meta,
-    ) -> Result<Announced, String> {
-        let (own_vote, committed) = look(group).await?;
-        hide_later_group(vote, own_vote).map_err(|error| error.to_string())?;
-        if own_vote > vote {
-            return Ok(Announced::Done(SnapshotResponse::new(own_vote)));
+    ) -> Result<AnnounceResponse, String> {
+        let (local_vote, committed) = vote_and_committed(group).await?;
+        hide_later_group(vote, local_vote).map_err(|error| error.to_string())?;
+        if local_vote > vote {
+            return Ok(AnnounceResponse::Done(SnapshotResponse::new(local_vote)));
         }
         if meta.last_log_id <= committed {
             // Nothing of it is needed; openraft takes the leader's claim in and says so.
-            let nothing = stream::empty().boxed_local();
-            let installed = install(group, vote, meta, nothing).await;
-            return installed.map(Announced::Done);
+            let no_chunks = stream::empty().boxed_local();
+            let installed = install(group, vote, meta, no_chunks).await;
+            return installed.map(AnnounceResponse::Done);
         }
         let index = |id: Option<LogId>| id.map(|id| id.index);
         if committed.is_some() && index(meta.last_log_id) <= index(committed) {
@@ -124,28 +124,28 @@ impl Receiver {
                     scratch_bytes: 0,
                     chunks: 0,
                     checksum: Hasher::new(),
-                    heard: Instant::now(),
+                    last_active: Instant::now(),
                     installing: None,
                 })
             }
         };
         receiving.vote = vote;
         receiving.connection = connection;
-        receiving.heard = Instant::now();
-        Ok(Announced::Send(receiving.had()))
+        receiving.last_active = Instant::now();
+        Ok(AnnounceResponse::Send(receiving.progress()))
     }
 
     /// Keeps a chunk: a number of 64 bits, then its bytes.
-    pub(super) fn chunk(self: &Rc<Self>, connection: u64, payload: Bytes) -> Served {
+    pub(super) fn chunk(self: &Rc<Self>, connection: u64, payload: Bytes) -> ResponseFuture {
         let Some((number, bytes)) = payload.split_first_chunk() else {
-            return refuse("chunk without a sequence number");
+            return reject("chunk without a sequence number");
         };
         let number = u64::from_le_bytes(*number);
         let length = bytes.len();
         let mut current = self.current.borrow_mut();
         let receiving = match expected(&mut current, connection, number) {
             Ok(receiving) => receiving,
-            Err(why) => return refuse(why),
+            Err(reason) => return reject(reason),
         };
         let mut block = Vec::with_capacity(HEADER_BYTES + length);
         block.put_u32_le(length as u32);
@@ -154,11 +154,11 @@ impl Receiver {
         let (scratch, offset) = (receiving.scratch.clone(), receiving.scratch_bytes);
         let receiver = self.clone();
         async move {
-            let (kept, block) = scratch.write(block, offset).await;
+            let (stored, block) = scratch.write(block, offset).await;
             // Meanwhile another sender may have taken over, and sent the same chunk.
             let mut current = receiver.current.borrow_mut();
             let receiving = expected(&mut current, connection, number)?;
-            if let Err(error) = kept {
+            if let Err(error) = stored {
                 *current = None;
                 return Err(format!("cannot store a chunk: {error}"));
             }
@@ -167,41 +167,46 @@ impl Receiver {
             receiving.checksum.update(&block[HEADER_BYTES..]);
             let bytes = length as u64;
             let counters = &receiver.counters;
-            counters.change(|counters| counters.checkpoint_bytes_received += bytes);
+            counters.update(|counters| counters.checkpoint_bytes_received += bytes);
             Ok(Bytes::new())
         }
         .boxed_local()
     }
 
     /// Everything was sent, says the sender: installs it if that is what is here.
-    pub(super) fn install(self: Rc<Self>, group: Group, connection: u64, payload: Bytes) -> Served {
-        let Ok(sent) = Had::read(&payload) else {
-            return refuse("install request without a chunk count");
+    pub(super) fn install(
+        self: Rc<Self>,
+        group: Group,
+        connection: u64,
+        payload: Bytes,
+    ) -> ResponseFuture {
+        let Ok(sent) = ChunkProgress::read(&payload) else {
+            return reject("install request without a chunk count");
         };
         let mut current = self.current.borrow_mut();
         let Some(receiving) = &mut *current else {
-            return refuse("no checkpoint was announced");
+            return reject("no checkpoint was announced");
         };
         if receiving.connection != connection {
-            return refuse("superseded by another sender");
+            return reject("superseded by another sender");
         }
         if let Some(installing) = &receiving.installing {
             return installing.clone().boxed_local();
         }
-        if receiving.had() != sent {
+        if receiving.progress() != sent {
             *current = None;
-            return refuse("the received checkpoint does not match what was sent; discarded");
+            return reject("the received checkpoint does not match what was sent; discarded");
         }
         let chunks = receiving.chunks();
         let (vote, meta) = (receiving.vote, receiving.meta.clone());
         let receiver = self.clone();
         let installing = async move {
-            let answer = install(&group, vote, meta.clone(), chunks).await;
+            let response = install(&group, vote, meta.clone(), chunks).await;
             receiver
                 .current
                 .borrow_mut()
                 .take_if(|now| now.meta == meta);
-            written(answer, wire::put_installed)
+            encode_response(response, wire::put_install_response)
         };
         let installing = installing.boxed_local().shared();
         receiving.installing = Some(installing.clone());
@@ -212,14 +217,14 @@ impl Receiver {
     }
 
     /// Forgets what nobody has gone on with for long.
-    pub(super) fn look_after(&self, now: Instant) {
-        let kept = Duration::from_millis(PEER_CHECKPOINT_KEPT_MS);
+    pub(super) fn sweep(&self, now: Instant) {
+        let timeout = Duration::from_millis(PEER_CHECKPOINT_RESUME_MS);
         self.current.borrow_mut().take_if(|receiving| {
-            receiving.installing.is_none() && now.duration_since(receiving.heard) > kept
+            receiving.installing.is_none() && now.duration_since(receiving.last_active) > timeout
         });
     }
 
-    pub(super) fn forget(&self) {
+    pub(super) fn discard(&self) {
         self.current.borrow_mut().take();
     }
 
@@ -245,13 +250,13 @@ fn expected(
     if receiving.chunks != number {
         return Err("chunk out of order");
     }
-    receiving.heard = Instant::now();
+    receiving.last_active = Instant::now();
     Ok(receiving)
 }
 
 impl Receiving {
-    fn had(&self) -> Had {
-        Had {
+    fn progress(&self) -> ChunkProgress {
+        ChunkProgress {
             chunks: self.chunks,
             checksum: self.checksum.clone().finalize(),
         }
@@ -298,7 +303,7 @@ async fn install(
     snapshot: Chunks,
 ) -> Result<SnapshotResponse<Types>, String> {
     // Meanwhile more may have been committed; what contradicts it would stop the core.
-    let (_, committed) = look(group).await?;
+    let (_, committed) = vote_and_committed(group).await?;
     let index = |id: Option<LogId>| id.map(|id| id.index);
     if meta.last_log_id > committed && index(meta.last_log_id) <= index(committed) {
         return Err("the checkpoint conflicts with entries committed on this node".into());
@@ -306,24 +311,27 @@ async fn install(
     #[cfg(feature = "sim")]
     let last = meta.last_log_id;
     let checkpoint = Snapshot { meta, snapshot };
-    let installed = group.answer_install(vote, checkpoint).await;
+    let installed = group.handle_install(vote, checkpoint).await;
     #[cfg(feature = "sim")]
-    if installed.as_ref().is_ok_and(|answer| answer.vote == vote) {
-        crate::raft::probe::report_answer(vote, last);
+    if installed
+        .as_ref()
+        .is_ok_and(|response| response.vote == vote)
+    {
+        crate::raft::probe::report_ack(vote, last);
     }
     installed.map_err(|error| error.to_string())
 }
 
 /// The group's vote, and what it knows to be committed and has.
-async fn look(group: &Group) -> Result<(Vote, Option<LogId>), String> {
+async fn vote_and_committed(group: &Group) -> Result<(Vote, Option<LogId>), String> {
     group.reject_if_stuck().map_err(|error| error.to_string())?;
-    let (sender, looked) = oneshot::channel();
-    let asked = group.raft.external_request(move |state| {
+    let (sender, receiver) = oneshot::channel();
+    let requested = group.raft.external_request(move |state| {
         // Whoever asked may be gone with its connection.
         let _ = sender.send((*state.vote_ref(), state.local_committed().copied()));
     });
-    asked.await.map_err(|fatal| fatal.to_string())?;
-    looked
+    requested.await.map_err(|fatal| fatal.to_string())?;
+    receiver
         .await
         .map_err(|_| "the Raft group stopped".to_string())
 }

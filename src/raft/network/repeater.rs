@@ -28,12 +28,12 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use crate::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_MS, PEER_VOTE_BYTES_MAX};
 use crate::raft::types::Vote;
 use crate::raft::wire;
-use crate::rt::{self, Moment, net};
+use crate::rt::{self, CoreInstant, net};
 use crate::sync::Mutex;
 
 use super::channel::Duplex;
 use super::frame::{Deframer, put_frame};
-use super::lane::{ANSWER, Kind};
+use super::lane::{Kind, RESPONSE};
 use super::link::{Link, Target};
 use super::transport::Shared;
 
@@ -42,122 +42,126 @@ use super::transport::Shared;
 pub(super) struct Repeater {
     /// Under which vote something was sent to followers since the last sign of life.
     sent: Cell<Option<Vote>>,
-    sign: Arc<Mutex<Sign>>,
-    thread: RefCell<Option<Sender<Line>>>,
-    lines: RefCell<BTreeMap<Target, Attempt>>,
+    keepalive: Arc<Mutex<Keepalive>>,
+    thread: RefCell<Option<Sender<HeartbeatConnection>>>,
+    attempts: RefCell<BTreeMap<Target, Attempt>>,
 }
 
 /// The core's last sign of life.
 #[derive(Clone, Copy)]
-struct Sign {
+struct Keepalive {
     at: Instant,
     /// The vote under which this node led.
     vote: Option<Vote>,
 }
 
-impl Default for Sign {
+impl Default for Keepalive {
     fn default() -> Self {
         let at = Instant::now();
-        Sign { at, vote: None }
+        Keepalive { at, vote: None }
     }
 }
 
 /// The last attempt to give the thread a connection.
 struct Attempt {
-    begun: Instant,
+    started: Instant,
     /// Held by the attempt, then by the connection.
-    held: Weak<()>,
+    token: Weak<()>,
 }
 
 impl Repeater {
     /// A leader sends something to a follower, under `vote`.
-    pub(super) fn sends(&self, vote: Vote) {
+    pub(super) fn record_send(&self, vote: Vote) {
         self.sent.set(Some(vote));
     }
 
     /// Ends the thread, which is not to take this for a busy core.
     pub(super) fn stop(&self) {
-        *self.sign.lock() = Sign::default();
+        *self.keepalive.lock() = Keepalive::default();
         self.thread.take();
     }
 
     /// Has the thread get a connection to `target`, where it has none.
-    fn reach(&self, shared: &Rc<Shared>, target: &Target, period: Duration) {
-        let mut lines = self.lines.borrow_mut();
-        let again = Duration::from_millis(PEER_CONNECT_MS);
-        let has = |last: &Attempt| last.held.strong_count() > 0 || last.begun.elapsed() < again;
-        if lines.get(target).is_some_and(has) {
+    fn ensure_connection(&self, shared: &Rc<Shared>, target: &Target, period: Duration) {
+        let mut connections = self.attempts.borrow_mut();
+        let connect_timeout = Duration::from_millis(PEER_CONNECT_MS);
+        let is_current = |last: &Attempt| {
+            last.token.strong_count() > 0 || last.started.elapsed() < connect_timeout
+        };
+        if connections.get(target).is_some_and(is_current) {
             return;
         }
-        let held = Arc::new(());
+        let token = Arc::new(());
         let attempt = Attempt {
-            begun: Instant::now(),
-            held: Arc::downgrade(&held),
+            started: Instant::now(),
+            token: Arc::downgrade(&token),
         };
-        lines.insert(target.clone(), attempt);
-        drop(lines);
-        let link = Link::new(shared.own.clone(), target.clone());
+        connections.insert(target.clone(), attempt);
+        drop(connections);
+        let link = Link::new(shared.local.clone(), target.clone());
         let shared = shared.clone();
         rt::spawn(async move {
-            let connected = net::within(again, link.connect()).await;
+            let connected = net::with_timeout(connect_timeout, link.connect()).await;
             let Some(Ok((channel, reader))) = connected else {
                 return;
             };
             drop(reader);
             // What broke meanwhile is made anew.
-            if let Ok(way) = channel.detach()
+            if let Ok(stream) = channel.detach()
                 && !shared.is_stopping()
             {
-                shared.repeater.hand_over(Line::new(way, held), period);
+                shared
+                    .repeater
+                    .add_connection(HeartbeatConnection::new(stream, token), period);
             }
         });
     }
 
     /// Gives a connection to the thread, which begins with the first.
-    fn hand_over(&self, line: Line, period: Duration) {
+    fn add_connection(&self, connection: HeartbeatConnection, period: Duration) {
         let mut thread = self.thread.borrow_mut();
         if thread.is_none() {
             let (sender, receiver) = unbounded();
-            let sign = self.sign.clone();
-            let began = std::thread::Builder::new()
+            let keepalive = self.keepalive.clone();
+            let spawned = std::thread::Builder::new()
                 .name("heartbeat".into())
-                .spawn(move || repeat(&receiver, &sign, period));
-            if let Err(error) = began {
+                .spawn(move || repeat(&receiver, &keepalive, period));
+            if let Err(error) = spawned {
                 return tracing::warn!("cannot start the heartbeat thread: {error}");
             }
             *thread = Some(sender);
         }
         if let Some(thread) = &*thread {
             // The thread ends after this.
-            let _ = thread.send(line);
+            let _ = thread.send(connection);
         }
     }
 }
 
 /// Shows the thread that the core lives, and sees to its connections, until the transport stops.
-pub(super) async fn show_life(shared: Rc<Shared>, heartbeat: Duration) {
+pub(super) async fn run_keepalive(shared: Rc<Shared>, heartbeat: Duration) {
     // In this time a leader sends something.
     let period = 2 * heartbeat;
-    let mut led = None;
+    let mut last_led = None;
     while !shared.is_stopping() {
         let repeater = &shared.repeater;
-        let now = Moment::now();
+        let now = CoreInstant::now();
         if let Some(vote) = repeater.sent.take() {
-            led = Some((vote, now));
+            last_led = Some((vote, now));
         }
-        let leads = |&(_, at): &(Vote, Moment)| now - at < 2 * period && shared.leads();
-        led = led.filter(leads);
-        *repeater.sign.lock() = Sign {
+        let leads = |&(_, at): &(Vote, CoreInstant)| now - at < 2 * period && shared.leads();
+        last_led = last_led.filter(leads);
+        *repeater.keepalive.lock() = Keepalive {
             at: now.real,
-            vote: led.map(|(vote, _)| vote),
+            vote: last_led.map(|(vote, _)| vote),
         };
-        if led.is_some() {
+        if last_led.is_some() {
             let followers = shared.followers();
-            let mut lines = repeater.lines.borrow_mut();
-            lines.retain(|target, _| followers.contains(target));
-            drop(lines);
+            let mut connections = repeater.attempts.borrow_mut();
+            connections.retain(|target, _| followers.contains(target));
+            drop(connections);
             for follower in &followers {
-                repeater.reach(&shared, follower, period);
+                repeater.ensure_connection(&shared, follower, period);
             }
         }
         rt::sleep(period).await;
@@ -166,58 +170,62 @@ pub(super) async fn show_life(shared: Rc<Shared>, heartbeat: Duration) {
 
 /// The thread. Sleeps while there is nobody to tell anything, and looks at the core every `period`
 /// otherwise.
-fn repeat(handed: &Receiver<Line>, sign: &Mutex<Sign>, period: Duration) {
+fn repeat(
+    incoming: &Receiver<HeartbeatConnection>,
+    keepalive: &Mutex<Keepalive>,
+    period: Duration,
+) {
     let busy_max = Duration::from_millis(LEADER_BUSY_MS_MAX);
-    let mut lines: Vec<Line> = Vec::new();
+    let mut connections: Vec<HeartbeatConnection> = Vec::new();
     // In answer to this one a later one was named.
     let mut outvoted = None;
     loop {
-        let next = match lines.is_empty() {
-            true => handed.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            false => handed.recv_timeout(period),
+        let next = match connections.is_empty() {
+            true => incoming.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            false => incoming.recv_timeout(period),
         };
         match next {
-            Ok(line) => {
-                lines.push(line);
+            Ok(connection) => {
+                connections.push(connection);
                 continue;
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        let Sign { at, vote } = *sign.lock();
-        let silence = at.elapsed();
-        let Some(vote) = vote.filter(|_| silence < busy_max) else {
-            lines.clear();
+        let Keepalive { at, vote } = *keepalive.lock();
+        let stalled_for = at.elapsed();
+        let Some(vote) = vote.filter(|_| stalled_for < busy_max) else {
+            connections.clear();
             continue;
         };
-        lines.retain_mut(|line| {
-            let heard = line.hear();
-            if matches!(heard, Ok(true)) {
+        connections.retain_mut(|connection| {
+            let polled = connection.poll_responses();
+            if matches!(polled, Ok(true)) {
                 outvoted = Some(vote);
             }
-            heard.is_ok()
+            polled.is_ok()
         });
-        if silence >= 2 * period && outvoted != Some(vote) {
-            lines.retain_mut(|line| line.tell(vote).is_ok());
+        if stalled_for >= 2 * period && outvoted != Some(vote) {
+            connections.retain_mut(|connection| connection.send_heartbeat(vote).is_ok());
         }
     }
 }
 
 /// A connection of the thread's to one follower.
-pub(super) struct Line {
-    way: Box<dyn Duplex>,
+pub(super) struct HeartbeatConnection {
+    stream: Box<dyn Duplex>,
     deframer: Deframer,
-    told: u64,
-    _held: Arc<()>,
+    sent: u64,
+    _token: Arc<()>,
 }
 
-impl Line {
-    pub(super) fn new(way: Box<dyn Duplex>, held: Arc<()>) -> Line {
-        Line {
-            way,
+impl HeartbeatConnection {
+    pub(super) fn new(stream: Box<dyn Duplex>, token: Arc<()>) -> HeartbeatConnection {
+        HeartbeatConnection {
+            stream,
             deframer: Deframer::new(PEER_VOTE_BYTES_MAX),
-            told: 0,
-            _held: held,
+            sent: 0,
+            _token: token,
         }
     }
 
@@ -225,22 +233,22 @@ impl Line {
     ///
     /// # Errors
     /// Where the connection is of no further use.
-    pub(super) fn hear(&mut self) -> io::Result<bool> {
+    pub(super) fn poll_responses(&mut self) -> io::Result<bool> {
         let mut outvoted = false;
         let mut buffer = [0; 1024];
         loop {
-            let count = match self.way.read(&mut buffer) {
+            let count = match self.stream.read(&mut buffer) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(outvoted),
                 Err(error) => return Err(error),
             };
-            let answer = |frame: super::frame::Frame| {
-                let answer = wire::appended(&frame.payload);
-                let later = matches!(answer, Ok(AppendEntriesResponse::HigherVote(_)));
-                outvoted |= frame.kind == ANSWER && later;
+            let response = |frame: super::frame::Frame| {
+                let response = wire::decode_append_response(&frame.payload);
+                let is_higher = matches!(response, Ok(AppendEntriesResponse::HigherVote(_)));
+                outvoted |= frame.kind == RESPONSE && is_higher;
             };
-            let fed = self.deframer.feed(&buffer[..count], answer);
+            let fed = self.deframer.feed(&buffer[..count], response);
             fed.map_err(io::Error::other)?;
         }
     }
@@ -249,19 +257,19 @@ impl Line {
     ///
     /// # Errors
     /// As write(2); where the follower has long read nothing.
-    pub(super) fn tell(&mut self, vote: Vote) -> io::Result<()> {
+    pub(super) fn send_heartbeat(&mut self, vote: Vote) -> io::Result<()> {
         let request = AppendEntriesRequest {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        self.told += 1;
+        self.sent += 1;
         let mut frame = Vec::with_capacity(128);
-        put_frame(&mut frame, Kind::Heartbeat as u8, self.told, |out| {
+        put_frame(&mut frame, Kind::Heartbeat as u8, self.sent, |out| {
             wire::put_append(out, &request);
         });
-        self.way.write_all(&frame)
+        self.stream.write_all(&frame)
     }
 }
 
@@ -273,7 +281,7 @@ mod tests {
 
     /// A repeated heartbeat must not truncate, commit or confirm anything at a follower.
     #[test]
-    fn a_repeated_heartbeat_says_nothing_about_the_log_and_ends_with_a_hung_core() {
+    fn repeated_heartbeats_carry_no_log_state_and_stop_if_the_core_hangs() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let leader = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         leader.set_nonblocking(true).unwrap();
@@ -282,9 +290,9 @@ mod tests {
             .set_read_timeout(Some(Duration::from_secs(60)))
             .unwrap();
         let (repeater, vote) = (Repeater::default(), Vote::new_committed(3, 1));
-        repeater.sign.lock().vote = Some(vote);
-        let line = Line::new(Box::new(leader), Arc::default());
-        repeater.hand_over(line, Duration::from_millis(10));
+        repeater.keepalive.lock().vote = Some(vote);
+        let connection = HeartbeatConnection::new(Box::new(leader), Arc::default());
+        repeater.add_connection(connection, Duration::from_millis(10));
 
         let (mut bytes, mut heartbeats) = (Vec::new(), 0);
         let bytes_max = LEADER_BUSY_MS_MAX * 100;
@@ -294,7 +302,7 @@ mod tests {
             .unwrap();
         assert!((count as u64) < bytes_max, "it never stops");
         let check = |frame: super::super::frame::Frame| {
-            let request = wire::append(&frame.payload).unwrap();
+            let request = wire::decode_append(&frame.payload).unwrap();
             assert_eq!((frame.kind, request.vote), (Kind::Heartbeat as u8, vote));
             assert_eq!((request.prev_log_id, request.leader_commit), (None, None));
             assert!(request.entries.is_empty());

@@ -10,11 +10,11 @@ use openraft::raft::{
 };
 
 use super::lane::{Kind, Lane};
-use super::link::{Target, answered};
+use super::link::{Target, await_response};
 use super::transport::Transport;
 use super::{CallError, sending};
 use crate::limits::PEER_AWAITS_COMMITS_MS;
-use crate::raft::peers::{Answer, Checkpoint, Peer, Peers};
+use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
 use crate::raft::types::{Types, Vote};
 use crate::raft::wire;
 
@@ -33,19 +33,19 @@ impl Transport {
         Ok(Target { id, address, lane })
     }
 
-    fn ask<T: 'static>(
+    fn rpc<T: 'static>(
         &self,
         to: &Peer,
         lane: Lane,
         kind: Kind,
         write: impl FnOnce(&mut Vec<u8>),
         read: fn(&[u8]) -> io::Result<T>,
-    ) -> Answer<T> {
+    ) -> RpcFuture<T> {
         let target = self.target(to, lane);
         let requested = target.and_then(|target| self.request(target, kind, write));
-        let answer = answered(requested);
-        answer
-            .map(move |answer| read(&answer.map_err(io::Error::from)?))
+        let response = await_response(requested);
+        response
+            .map(move |response| read(&response.map_err(io::Error::from)?))
             .boxed_local()
     }
 }
@@ -55,49 +55,73 @@ impl Peers for Transport {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<Types>,
-    ) -> Answer<AppendEntriesResponse<Types>> {
-        self.0.repeater.sends(request.vote);
+    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
-        self.ask(to, Lane::Entries, Kind::Append, write, wire::appended)
+        self.rpc(
+            to,
+            Lane::Entries,
+            Kind::Append,
+            write,
+            wire::decode_append_response,
+        )
     }
 
     fn heartbeat(
         &self,
         to: &Peer,
         request: AppendEntriesRequest<Types>,
-    ) -> Answer<AppendEntriesResponse<Types>> {
-        self.0.repeater.sends(request.vote);
+    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
-        self.ask(to, Lane::Votes, Kind::Heartbeat, write, wire::appended)
+        self.rpc(
+            to,
+            Lane::Votes,
+            Kind::Heartbeat,
+            write,
+            wire::decode_append_response,
+        )
     }
 
-    fn follows(&self, to: &Peer, vote: Vote) -> Answer<bool> {
+    fn follows(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
         let write = |out: &mut Vec<u8>| wire::put_vote(out, &vote);
-        self.ask(to, Lane::Votes, Kind::Follows, write, wire::yes)
+        self.rpc(to, Lane::Votes, Kind::Follows, write, wire::decode_bool)
     }
 
-    fn would_lead(&self, to: &Peer) -> Answer<bool> {
-        self.ask(to, Lane::Votes, Kind::WouldLead, |_| {}, wire::yes)
+    fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
+        self.rpc(to, Lane::Votes, Kind::WouldLead, |_| {}, wire::decode_bool)
     }
 
     fn awaits_commits(&self, id: u64) -> bool {
-        let asked = self.0.asked.borrow();
-        let since = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
-        asked.get(&id).is_some_and(|at| at.elapsed() < since)
+        let last_calls = self.0.last_calls.borrow();
+        let window = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
+        last_calls.get(&id).is_some_and(|at| at.elapsed() < window)
     }
 
     fn is_connected(&self, id: u64) -> bool {
         Transport::is_connected(self, id)
     }
 
-    fn vote(&self, to: &Peer, request: VoteRequest<Types>) -> Answer<VoteResponse<Types>> {
-        let write = |out: &mut Vec<u8>| wire::put_ask(out, &request);
-        self.ask(to, Lane::Votes, Kind::Vote, write, wire::voted)
+    fn vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+        let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
+        self.rpc(
+            to,
+            Lane::Votes,
+            Kind::Vote,
+            write,
+            wire::decode_vote_response,
+        )
     }
 
-    fn pre_vote(&self, to: &Peer, request: VoteRequest<Types>) -> Answer<VoteResponse<Types>> {
-        let write = |out: &mut Vec<u8>| wire::put_ask(out, &request);
-        self.ask(to, Lane::Votes, Kind::PreVote, write, wire::voted)
+    fn pre_vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+        let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
+        self.rpc(
+            to,
+            Lane::Votes,
+            Kind::PreVote,
+            write,
+            wire::decode_vote_response,
+        )
     }
 
     fn install(
@@ -105,7 +129,7 @@ impl Peers for Transport {
         to: &Peer,
         vote: Vote,
         checkpoint: Checkpoint,
-    ) -> Answer<SnapshotResponse<Types>> {
+    ) -> RpcFuture<SnapshotResponse<Types>> {
         let (transport, to) = (self.clone(), to.clone());
         Box::pin(async move { sending::send(&transport, &to, vote, checkpoint).await })
     }
@@ -114,17 +138,23 @@ impl Peers for Transport {
         &self,
         to: &Peer,
         request: TransferLeaderRequest<Types>,
-    ) -> Answer<TransferLeaderResponse<Types>> {
+    ) -> RpcFuture<TransferLeaderResponse<Types>> {
         let write = |out: &mut Vec<u8>| wire::put_transfer(out, &request);
-        self.ask(to, Lane::Votes, Kind::Transfer, write, wire::transferred)
+        self.rpc(
+            to,
+            Lane::Votes,
+            Kind::Transfer,
+            write,
+            wire::decode_transfer_response,
+        )
     }
 }
 
 /// A request's answer, read.
-pub(super) async fn read_answer<T>(
-    requested: Result<super::link::Waiting, CallError>,
+pub(super) async fn read_response<T>(
+    requested: Result<super::link::ResponseReceiver, CallError>,
     read: impl FnOnce(&[u8]) -> io::Result<T>,
 ) -> io::Result<T> {
-    let answer = answered(requested).await?;
-    read(&answer)
+    let response = await_response(requested).await?;
+    read(&response)
 }

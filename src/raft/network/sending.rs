@@ -21,8 +21,8 @@ use futures::StreamExt;
 use openraft::raft::SnapshotResponse;
 
 use super::lane::{Kind, Lane};
-use super::link::{Target, Waiting, answered};
-use super::requests::read_answer;
+use super::link::{ResponseReceiver, Target, await_response};
+use super::requests::read_response;
 use super::transport::Transport;
 use crate::limits::PEER_CHECKPOINT_WINDOW_BYTES;
 use crate::raft::applier::Chunks;
@@ -34,52 +34,52 @@ use crate::rt;
 
 /// Chunks at the beginning of a checkpoint that the receiver has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Had {
+pub(super) struct ChunkProgress {
     pub chunks: u64,
     pub checksum: u32,
 }
 
 /// What the receiver says to an announcement.
-pub(super) enum Announced {
-    Send(Had),
+pub(super) enum AnnounceResponse {
+    Send(ChunkProgress),
     Done(SnapshotResponse<Types>),
 }
 
-impl Announced {
+impl AnnounceResponse {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Announced::Send(had) => {
+            AnnounceResponse::Send(received) => {
                 out.put_u8(0);
-                had.put(out);
+                received.put(out);
             }
-            Announced::Done(answer) => {
+            AnnounceResponse::Done(response) => {
                 out.put_u8(1);
-                wire::put_installed(out, answer);
+                wire::put_install_response(out, response);
             }
         }
     }
 
-    fn read(bytes: &[u8]) -> io::Result<Announced> {
-        let mut fields = Fields::of(bytes, "checkpoint announcement reply");
+    fn read(bytes: &[u8]) -> io::Result<AnnounceResponse> {
+        let mut fields = Fields::new(bytes, "checkpoint announcement reply");
         match fields.u8()? {
-            0 => Had::read(fields.rest()).map(Announced::Send),
-            1 => wire::installed(fields.rest()).map(Announced::Done),
+            0 => ChunkProgress::read(fields.rest()).map(AnnounceResponse::Send),
+            1 => wire::decode_install_response(fields.rest()).map(AnnounceResponse::Done),
             _ => Err(fields.invalid()),
         }
     }
 }
 
-impl Had {
+impl ChunkProgress {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.chunks);
         out.put_u32_le(self.checksum);
     }
 
-    pub(super) fn read(bytes: &[u8]) -> io::Result<Had> {
-        let mut fields = Fields::of(bytes, "chunk count");
+    pub(super) fn read(bytes: &[u8]) -> io::Result<ChunkProgress> {
+        let mut fields = Fields::new(bytes, "chunk count");
         let (chunks, checksum) = (fields.u64()?, fields.u32()?);
         fields.end()?;
-        Ok(Had { chunks, checksum })
+        Ok(ChunkProgress { chunks, checksum })
     }
 }
 
@@ -99,18 +99,18 @@ pub(super) async fn send(
     };
     let announce = |out: &mut Vec<u8>| wire::put_checkpoint(out, &vote, &checkpoint.meta);
     let announced = sending.request(Kind::Announce, announce);
-    let had = match read_answer(announced, Announced::read).await? {
-        Announced::Send(had) => had,
-        Announced::Done(answer) => return Ok(answer),
+    let received = match read_response(announced, AnnounceResponse::read).await? {
+        AnnounceResponse::Send(received) => received,
+        AnnounceResponse::Done(response) => return Ok(response),
     };
-    let sent = sending.chunks(checkpoint.snapshot, had).await?;
+    let sent = sending.chunks(checkpoint.snapshot, received).await?;
     let installed = sending.request(Kind::Install, |out| sent.put(out));
-    let answer = read_answer(installed, wire::installed).await?;
-    if answer.vote == vote {
-        let counters = &transport.0.own.counters;
-        counters.change(|counters| counters.checkpoints_sent += 1);
+    let response = read_response(installed, wire::decode_install_response).await?;
+    if response.vote == vote {
+        let counters = &transport.0.local.counters;
+        counters.update(|counters| counters.checkpoints_sent += 1);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 struct Sending<'t> {
@@ -123,77 +123,81 @@ impl Sending<'_> {
         &self,
         kind: Kind,
         write: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<Waiting, super::CallError> {
+    ) -> Result<ResponseReceiver, super::CallError> {
         self.transport.request(self.target.clone(), kind, write)
     }
 
     /// Sends what follows the chunks that the receiver has, a window of them unacknowledged.
-    async fn chunks(&self, mut chunks: Chunks, had: Had) -> io::Result<Had> {
-        let counters = &self.transport.0.own.counters;
+    async fn chunks(
+        &self,
+        mut chunks: Chunks,
+        received: ChunkProgress,
+    ) -> io::Result<ChunkProgress> {
+        let counters = &self.transport.0.local.counters;
         let (mut checksum, mut number) = (Hasher::new(), 0);
-        let mut window: VecDeque<(usize, Waiting)> = VecDeque::new();
+        let mut window: VecDeque<(usize, ResponseReceiver)> = VecDeque::new();
         let mut window_bytes = 0;
-        let mut pace = Pace::new();
+        let mut limiter = RateLimiter::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
             checksum.update(&chunk);
             number += 1;
-            if number <= had.chunks {
-                if number == had.chunks && checksum.clone().finalize() != had.checksum {
-                    return Err(self.begin_anew().await);
+            if number <= received.chunks {
+                if number == received.chunks && checksum.clone().finalize() != received.checksum {
+                    return Err(self.reset_receiver().await);
                 }
-                counters.change(|counters| counters.checkpoint_chunks_resumed += 1);
+                counters.update(|counters| counters.checkpoint_chunks_resumed += 1);
                 continue;
             }
             while window_bytes > PEER_CHECKPOINT_WINDOW_BYTES
-                && let Some((bytes, waiting)) = window.pop_front()
+                && let Some((bytes, ack)) = window.pop_front()
             {
-                answered(Ok(waiting)).await?;
+                await_response(Ok(ack)).await?;
                 window_bytes -= bytes;
             }
             let bytes_per_second = self.transport.0.checkpoint_bytes_per_second.get();
-            pace.wait(chunk.len(), bytes_per_second).await;
-            let waiting = self.request(Kind::Chunk, |out| {
+            limiter.wait(chunk.len(), bytes_per_second).await;
+            let ack = self.request(Kind::Chunk, |out| {
                 out.put_u64_le(number - 1);
                 out.put_slice(&chunk);
             })?;
-            counters.change(|counters| counters.checkpoint_bytes_sent += chunk.len() as u64);
-            window.push_back((chunk.len(), waiting));
+            counters.update(|counters| counters.checkpoint_bytes_sent += chunk.len() as u64);
+            window.push_back((chunk.len(), ack));
             window_bytes += chunk.len();
         }
-        for (_, waiting) in window {
-            answered(Ok(waiting)).await?;
+        for (_, ack) in window {
+            await_response(Ok(ack)).await?;
         }
-        if number < had.chunks {
-            return Err(self.begin_anew().await);
+        if number < received.chunks {
+            return Err(self.reset_receiver().await);
         }
-        Ok(Had {
+        Ok(ChunkProgress {
             chunks: number,
             checksum: checksum.finalize(),
         })
     }
 
     /// The receiver has the beginning of other chunks: has it forget them, for the next attempt.
-    async fn begin_anew(&self) -> io::Error {
-        let nothing = Had {
+    async fn reset_receiver(&self) -> io::Error {
+        let mismatch = ChunkProgress {
             chunks: u64::MAX,
             checksum: 0,
         };
-        let refused = self.request(Kind::Install, |out| nothing.put(out));
+        let refused = self.request(Kind::Install, |out| mismatch.put(out));
         // It refuses in any case.
-        let _ = answered(refused).await;
+        let _ = await_response(refused).await;
         io::Error::other("the receiver discarded a partial transfer of another checkpoint")
     }
 }
 
 /// Keeps to a number of bytes a second, in the long run.
-struct Pace {
+struct RateLimiter {
     next: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     fn new() -> Self {
-        Pace {
+        RateLimiter {
             next: Instant::now(),
         }
     }

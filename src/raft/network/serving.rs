@@ -16,15 +16,15 @@ use futures::future::{Either, FutureExt, LocalBoxFuture, select};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use super::channel::Channel;
-use super::connection::{Ended, Outbox, Reader};
+use super::connection::{Outbox, ReadError, Reader};
 use super::counters::TransportCounters;
-use super::frame::{Frame, Garbage};
-use super::handshake::{self, Introduction, Refused};
-use super::lane::{ANSWER, Kind, Lane, REFUSAL};
-use super::transport::{Accepted, Running, Serving, Shared};
+use super::frame::{Frame, FrameError};
+use super::handshake::{self, HandshakeError, Hello};
+use super::lane::{Kind, Lane, REFUSAL, RESPONSE};
+use super::transport::{Accepted, Serving, Shared, TaskGuard};
 use crate::limits::{
-    PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS, PEER_PATIENCE_MS, PEER_QUEUED_BYTES_MAX,
-    PEER_SERVED_BYTES_MAX, PEER_SERVED_MAX,
+    PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS, PEER_QUEUED_BYTES_MAX, PEER_SERVED_BYTES_MAX,
+    PEER_SERVED_MAX, PEER_TCP_TIMEOUT_MS,
 };
 use crate::raft::types::{self, Types, Vote};
 use crate::raft::wire;
@@ -35,11 +35,11 @@ use crate::rt::net::{self, Listener, Stream};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request's answer: bytes, or why there is none.
-pub(super) type Served = LocalBoxFuture<'static, Result<Bytes, String>>;
+pub(super) type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, String>>;
 
 /// Accepts a listener's connections until the transport stops.
 pub(super) async fn accept(shared: Rc<Shared>, listener: Listener) {
-    let _running = Running::new(&shared);
+    let _running = TaskGuard::new(&shared);
     let mut is_failing = false;
     while !shared.is_stopping() {
         let accepted = listener.accept().await;
@@ -60,8 +60,13 @@ pub(super) async fn accept(shared: Rc<Shared>, listener: Listener) {
 
 fn admit(shared: &Rc<Shared>, stream: Stream) {
     let is_full = shared.accepted.borrow().len() >= PEER_CONNECTIONS_MAX;
-    let Some(stranger) = shared.own.strangers.take_in(&stream).filter(|_| !is_full) else {
-        return drop_stranger(shared, &stream, "too many connections");
+    let Some(permit) = shared
+        .local
+        .handshakes
+        .try_acquire(&stream)
+        .filter(|_| !is_full)
+    else {
+        return drop_unauthenticated(shared, &stream, "too many connections");
     };
     let number = shared.accepted_next.get();
     shared.accepted_next.set(number + 1);
@@ -75,14 +80,14 @@ fn admit(shared: &Rc<Shared>, stream: Stream) {
     shared.accepted.borrow_mut().insert(number, accepted);
     let shared = shared.clone();
     rt::spawn(async move {
-        let _running = Running::new(&shared);
-        let introduced = introduce(&shared, &stream).await;
-        drop(stranger);
-        if let Some((introduction, channel, reader)) = introduced {
+        let _running = TaskGuard::new(&shared);
+        let authenticated = authenticate(&shared, &stream).await;
+        drop(permit);
+        if let Some((hello, channel, reader)) = authenticated {
             if let Some(accepted) = shared.accepted.borrow_mut().get_mut(&number) {
-                accepted.from = Some(introduction.from);
+                accepted.from = Some(hello.from);
             }
-            serve(&shared, (number, outbox), introduction, &channel, reader).await;
+            serve(&shared, (number, outbox), hello, &channel, reader).await;
         }
         stream.shutdown();
         shared.accepted.borrow_mut().remove(&number);
@@ -90,54 +95,54 @@ fn admit(shared: &Rc<Shared>, stream: Stream) {
 }
 
 /// The handshake, within its time. `None`: it was a stranger.
-async fn introduce(shared: &Shared, stream: &Stream) -> Option<(Introduction, Channel, Reader)> {
-    let counters = &shared.own.counters;
-    let channel = match Channel::accepted(stream.clone(), shared.own.tls.as_ref()) {
+async fn authenticate(shared: &Shared, stream: &Stream) -> Option<(Hello, Channel, Reader)> {
+    let counters = &shared.local.counters;
+    let channel = match Channel::accepted(stream.clone(), shared.local.tls.as_ref()) {
         Ok(channel) => channel,
         Err(error) => {
-            drop_stranger(shared, stream, &error.to_string());
+            drop_unauthenticated(shared, stream, &error.to_string());
             return None;
         }
     };
     let mut reader = Reader::new(channel.clone(), counters.clone());
     let deadline = Duration::from_millis(PEER_HANDSHAKE_MS);
-    let secrets = shared.own.door.secrets_for(stream);
-    let (node, versions) = (shared.own.node_id, shared.own.versions.get());
-    let received = handshake::receive(&channel, &mut reader, &secrets, node, versions);
-    let why = match net::within(deadline, received).await {
-        Some(Ok(introduction)) => {
+    let secrets = shared.local.auth.secrets_for(stream);
+    let (node, versions) = (shared.local.node_id, shared.local.versions.get());
+    let received = handshake::accept(&channel, &mut reader, &secrets, node, versions);
+    let reason = match net::with_timeout(deadline, received).await {
+        Some(Ok(hello)) => {
             // The kernel's own patience is longer: the connection works without.
-            let _ = stream.set_patience(Duration::from_millis(PEER_PATIENCE_MS));
-            shared.own.strangers.note_member(stream);
-            reader.admit(introduction.lane, introduction.lane.request_bytes());
-            return Some((introduction, channel, reader));
+            let _ = stream.set_timeout(Duration::from_millis(PEER_TCP_TIMEOUT_MS));
+            shared.local.handshakes.record_member(stream);
+            reader.admit(hello.lane, hello.lane.request_bytes());
+            return Some((hello, channel, reader));
         }
         Some(Err(refused)) => {
-            if matches!(refused, Refused::Secret) {
-                counters.change(|counters| counters.wrong_secrets += 1);
+            if matches!(refused, HandshakeError::WrongSecret) {
+                counters.update(|counters| counters.wrong_secrets += 1);
             }
             refused.to_string()
         }
         None => "handshake timed out".to_string(),
     };
-    drop_stranger(shared, stream, &why);
+    drop_unauthenticated(shared, stream, &reason);
     None
 }
 
-fn drop_stranger(shared: &Shared, stream: &Stream, why: &str) {
-    let mut strangers = 0;
+fn drop_unauthenticated(shared: &Shared, stream: &Stream, reason: &str) {
+    let mut rejected = 0;
     let count = |counters: &mut TransportCounters| {
-        counters.strangers_dropped += 1;
-        strangers = counters.strangers_dropped;
+        counters.unauthenticated_dropped += 1;
+        rejected = counters.unauthenticated_dropped;
     };
-    shared.own.counters.change(count);
+    shared.local.counters.update(count);
     // A port scanner must not fill the log: the first is told, then every doubling.
-    if strangers.is_power_of_two() {
+    if rejected.is_power_of_two() {
         let from = stream
             .peer()
             .map_or("an unknown address".into(), |peer| peer.to_string());
         tracing::warn!(
-            "rejected a connection from {from} on the peer port ({strangers} so far): {why}"
+            "rejected a connection from {from} on the peer port ({rejected} so far): {reason}"
         );
     }
     stream.shutdown();
@@ -150,83 +155,85 @@ struct Session {
     from: u64,
     lane: Lane,
     outbox: Rc<Outbox>,
-    served: Cell<usize>,
-    served_bytes: Cell<usize>,
-    room: RefCell<Option<Waker>>,
+    in_flight: Cell<usize>,
+    in_flight_bytes: Cell<usize>,
+    capacity_waker: RefCell<Option<Waker>>,
 }
 
 /// Answers one connection's requests until it ends.
 async fn serve(
     shared: &Rc<Shared>,
     (number, outbox): (u64, Rc<Outbox>),
-    introduction: Introduction,
+    hello: Hello,
     channel: &Channel,
     reader: Reader,
 ) {
     let session = Rc::new(Session {
         shared: shared.clone(),
         number,
-        from: introduction.from,
-        lane: introduction.lane,
+        from: hello.from,
+        lane: hello.lane,
         outbox,
-        served: Cell::new(0),
-        served_bytes: Cell::new(0),
-        room: RefCell::new(None),
+        in_flight: Cell::new(0),
+        in_flight_bytes: Cell::new(0),
+        capacity_waker: RefCell::new(None),
     });
-    let written = std::pin::pin!(session.outbox.write_to(channel, &shared.own.counters));
+    let written = std::pin::pin!(session.outbox.write_to(channel, &shared.local.counters));
     let read = std::pin::pin!(session.read(reader));
-    if let Either::Right((ended, _)) = select(written, read).await
-        && let Ended::Garbage(garbage) = ended
+    if let Either::Right((error, _)) = select(written, read).await
+        && let ReadError::Protocol(violation) = error
     {
         shared
-            .own
+            .local
             .counters
-            .change(|counters| counters.garbage_dropped += 1);
-        let (from, lane) = (introduction.from, introduction.lane);
-        tracing::warn!("dropped a connection ({lane:?}) from node {from}: {garbage}");
+            .update(|counters| counters.protocol_errors += 1);
+        let (from, lane) = (hello.from, hello.lane);
+        tracing::warn!("dropped a connection ({lane:?}) from node {from}: {violation}");
     }
     session.outbox.close();
 }
 
 impl Session {
-    async fn read(self: &Rc<Self>, mut reader: Reader) -> Ended {
+    async fn read(self: &Rc<Self>, mut reader: Reader) -> ReadError {
         loop {
-            let begun = match reader.next().await {
-                Ok(frame) => self.begin(frame),
-                Err(ended) => return ended,
+            let started = match reader.next().await {
+                Ok(frame) => self.start_request(frame),
+                Err(error) => return error,
             };
-            match begun {
+            match started {
                 Ok(Some(unfinished)) => unfinished.await,
-                Ok(None) => self.has_room().await,
-                Err(garbage) => return Ended::Garbage(garbage),
+                Ok(None) => self.wait_for_capacity().await,
+                Err(violation) => return ReadError::Protocol(violation),
             }
         }
     }
 
     /// Begins to serve a request: what can be done at once is done. Answers with what has to end
     /// before the next one is looked at.
-    fn begin(
+    fn start_request(
         self: &Rc<Self>,
         frame: Frame,
-    ) -> Result<Option<impl Future<Output = ()> + use<>>, Garbage> {
+    ) -> Result<Option<impl Future<Output = ()> + use<>>, FrameError> {
         let kind = self.lane.kind(frame.kind)?;
         // A single large one leaves room for others: it was received already.
         let bytes = frame.payload.len().min(PEER_SERVED_BYTES_MAX / 2);
-        let mut served = self.dispatch(kind, frame.payload)?;
-        if let Some(answer) = served.as_mut().now_or_never() {
-            self.answer(frame.id, answer);
+        let mut pending = self.dispatch(kind, frame.payload)?;
+        if let Some(response) = pending.as_mut().now_or_never() {
+            self.respond(frame.id, response);
             return Ok(None);
         }
-        self.served.set(self.served.get() + 1);
-        self.served_bytes.set(self.served_bytes.get() + bytes);
+        self.in_flight.set(self.in_flight.get() + 1);
+        self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
         let session = self.clone();
         let finish = async move {
-            let answer = served.await;
-            session.served.set(session.served.get() - 1);
-            session.served_bytes.set(session.served_bytes.get() - bytes);
-            session.answer(frame.id, answer);
-            if let Some(room) = session.room.borrow_mut().take() {
-                room.wake();
+            let response = pending.await;
+            session.in_flight.set(session.in_flight.get() - 1);
+            session
+                .in_flight_bytes
+                .set(session.in_flight_bytes.get() - bytes);
+            session.respond(frame.id, response);
+            if let Some(waker) = session.capacity_waker.borrow_mut().take() {
+                waker.wake();
             }
         };
         if matches!(kind, Kind::Announce | Kind::Chunk) {
@@ -236,66 +243,66 @@ impl Session {
         Ok(None)
     }
 
-    fn dispatch(&self, kind: Kind, payload: Bytes) -> Result<Served, Garbage> {
-        let content = |_error| Garbage::Content(kind as u8);
+    fn dispatch(&self, kind: Kind, payload: Bytes) -> Result<ResponseFuture, FrameError> {
+        let malformed = |_error| FrameError::Payload(kind as u8);
         let Some(serving) = self.shared.serving.borrow().clone() else {
-            return Ok(match (kind, &*self.shared.stand_in.borrow()) {
+            return Ok(match (kind, &*self.shared.fallback_handler.borrow()) {
                 (Kind::Call, Some(handler)) => handler.call(self.from, payload),
-                _ => refuse("this node is starting or stopping"),
+                _ => reject("this node is starting or stopping"),
             });
         };
         Ok(match kind {
             Kind::Append => {
-                let request = wire::append(&payload).map_err(content)?;
-                self.is_senders(request.vote)?;
+                let request = wire::decode_append(&payload).map_err(malformed)?;
+                self.check_sender(request.vote)?;
                 append(serving, request).boxed_local()
             }
             Kind::Heartbeat => {
-                let request = wire::append(&payload).map_err(content)?;
-                self.is_senders(request.vote)?;
+                let request = wire::decode_append(&payload).map_err(malformed)?;
+                self.check_sender(request.vote)?;
                 if !request.entries.is_empty() {
-                    return Err(Garbage::Content(kind as u8));
+                    return Err(FrameError::Payload(kind as u8));
                 }
                 heartbeat(serving, request).boxed_local()
             }
             Kind::Follows => {
-                let vote = wire::asked_vote(&payload).map_err(content)?;
-                self.is_senders(vote)?;
-                said(serving.group.follows(vote))
+                let vote = wire::decode_leader_query(&payload).map_err(malformed)?;
+                self.check_sender(vote)?;
+                bool_response(serving.group.follows(vote))
             }
-            Kind::WouldLead => said(serving.group.would_lead()),
+            Kind::WouldLead => bool_response(serving.group.would_lead()),
             Kind::Vote | Kind::PreVote => {
-                let request = wire::ask(&payload).map_err(content)?;
-                self.is_senders(request.vote)?;
+                let request = wire::decode_vote_request(&payload).map_err(malformed)?;
+                self.check_sender(request.vote)?;
                 let pre = kind == Kind::PreVote;
                 async move {
-                    let answer = match pre {
-                        true => serving.group.answer_pre_vote(request).await,
-                        false => serving.group.answer_vote(request).await,
+                    let response = match pre {
+                        true => serving.group.handle_pre_vote(request).await,
+                        false => serving.group.handle_vote(request).await,
                     };
-                    written(answer, wire::put_voted)
+                    encode_response(response, wire::put_vote_response)
                 }
                 .boxed_local()
             }
             Kind::Transfer => {
-                let request = wire::transfer(&payload).map_err(content)?;
-                self.is_senders(*request.from_leader())?;
+                let request = wire::decode_transfer(&payload).map_err(malformed)?;
+                self.check_sender(*request.from_leader())?;
                 async move {
-                    let answer = serving.group.answer_transfer(request).await;
-                    written(answer, wire::put_transferred)
+                    let response = serving.group.handle_transfer(request).await;
+                    encode_response(response, wire::put_transfer_response)
                 }
                 .boxed_local()
             }
             Kind::Call => {
                 if self.lane == Lane::Node {
-                    let mut asked = self.shared.asked.borrow_mut();
-                    asked.insert(self.from, Instant::now());
+                    let mut last_calls = self.shared.last_calls.borrow_mut();
+                    last_calls.insert(self.from, Instant::now());
                 }
                 serving.handler.call(self.from, payload)
             }
             Kind::Announce => {
-                let (vote, meta) = wire::checkpoint(&payload).map_err(content)?;
-                self.is_senders(vote)?;
+                let (vote, meta) = wire::decode_checkpoint(&payload).map_err(malformed)?;
+                self.check_sender(vote)?;
                 let receiver = self.shared.receiver.clone();
                 receiver.announce(serving.group, self.number, vote, meta)
             }
@@ -308,63 +315,63 @@ impl Session {
     }
 
     /// Nobody speaks for another node: a vote is its sender's.
-    fn is_senders(&self, vote: Vote) -> Result<(), Garbage> {
-        if vote.leader_id.node_id == self.from && self.from != self.shared.own.node_id {
+    fn check_sender(&self, vote: Vote) -> Result<(), FrameError> {
+        if vote.leader_id.node_id == self.from && self.from != self.shared.local.node_id {
             Ok(())
         } else {
-            Err(Garbage::Content(0))
+            Err(FrameError::Payload(0))
         }
     }
 
-    fn answer(&self, id: u64, answer: Result<Bytes, String>) {
-        let (kind, payload) = match answer {
-            Ok(payload) => (ANSWER, payload),
-            Err(why) => (REFUSAL, Bytes::from(why)),
+    fn respond(&self, id: u64, response: Result<Bytes, String>) {
+        let (kind, payload) = match response {
+            Ok(payload) => (RESPONSE, payload),
+            Err(reason) => (REFUSAL, Bytes::from(reason)),
         };
         let bytes_max = self.lane.frame_bytes_max();
         let put = |out: &mut Vec<u8>| out.extend_from_slice(&payload);
         if self.outbox.push(kind, id, bytes_max, put).is_none() {
-            let why = b"the reply is too large";
-            let put = |out: &mut Vec<u8>| out.extend_from_slice(why);
+            let reason = b"the reply is too large";
+            let put = |out: &mut Vec<u8>| out.extend_from_slice(reason);
             self.outbox.push(REFUSAL, id, bytes_max, put);
         }
     }
 
     /// Waits while too much is being served, or too many answers wait to be read.
-    async fn has_room(&self) {
+    async fn wait_for_capacity(&self) {
         poll_fn(|context| {
-            let crowded = self.served.get() >= PEER_SERVED_MAX
-                || self.served_bytes.get() >= PEER_SERVED_BYTES_MAX;
-            if crowded {
-                *self.room.borrow_mut() = Some(context.waker().clone());
+            let is_full = self.in_flight.get() >= PEER_SERVED_MAX
+                || self.in_flight_bytes.get() >= PEER_SERVED_BYTES_MAX;
+            if is_full {
+                *self.capacity_waker.borrow_mut() = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            self.outbox.poll_room(context, PEER_QUEUED_BYTES_MAX)
+            self.outbox.poll_capacity(context, PEER_QUEUED_BYTES_MAX)
         })
         .await;
     }
 }
 
 /// Answers that a request is not served.
-pub(super) fn refuse(why: &str) -> Served {
-    let why = why.to_string();
-    async move { Err(why) }.boxed_local()
+pub(super) fn reject(reason: &str) -> ResponseFuture {
+    let reason = reason.to_string();
+    async move { Err(reason) }.boxed_local()
 }
 
 /// Answers yes or no.
-fn said(yes: bool) -> Served {
-    let answer: &[u8] = if yes { &[1] } else { &[0] };
-    async move { Ok(Bytes::from_static(answer)) }.boxed_local()
+fn bool_response(yes: bool) -> ResponseFuture {
+    let response: &[u8] = if yes { &[1] } else { &[0] };
+    async move { Ok(Bytes::from_static(response)) }.boxed_local()
 }
 
 /// A group's answer as bytes.
-pub(super) fn written<T, E: std::fmt::Display>(
-    answer: Result<T, E>,
+pub(super) fn encode_response<T, E: std::fmt::Display>(
+    response: Result<T, E>,
     write: impl FnOnce(&mut Vec<u8>, &T),
 ) -> Result<Bytes, String> {
-    let answer = answer.map_err(|error| error.to_string())?;
+    let response = response.map_err(|error| error.to_string())?;
     let mut out = Vec::with_capacity(32);
-    write(&mut out, &answer);
+    write(&mut out, &response);
     Ok(Bytes::from(out))
 }
 
@@ -375,33 +382,35 @@ fn will_be_accepted(serving: &Serving, request: &AppendEntriesRequest<Types>) ->
     let previous = request.prev_log_id.map(|id| id.index);
     let leader = request.vote.leader_id.node_id;
     let follows = state.last_index == previous || serving.acknowledged_early.get() == previous;
-    let obeyed = state.leader == Some(leader) && state.term == request.vote.leader_id.term;
-    follows && obeyed && !request.entries.is_empty()
+    let is_leader = state.leader == Some(leader) && state.term == request.vote.leader_id.term;
+    follows && is_leader && !request.entries.is_empty()
 }
 
 async fn append(serving: Serving, request: AppendEntriesRequest<Types>) -> Result<Bytes, String> {
     let vote = request.vote;
     #[cfg(feature = "sim")]
-    if rt::sim::has(rt::sim::Bug::AcknowledgeBeforeCommit) && will_be_accepted(&serving, &request) {
+    if rt::sim::has_bug(rt::sim::Bug::AcknowledgeBeforeCommit)
+        && will_be_accepted(&serving, &request)
+    {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         serving.acknowledged_early.set(last);
         rt::spawn(async move {
             rt::sleep(Duration::from_millis(1500)).await;
-            drop(serving.group.answer_append(request).await);
+            drop(serving.group.handle_append(request).await);
         });
         let early = Ok::<_, std::convert::Infallible>(AppendEntriesResponse::Success);
-        return written(early, wire::put_appended);
+        return encode_response(early, wire::put_append_response);
     }
-    if !serving.group.is_witness() && request.entries.iter().any(types::is_without_data) {
+    if !serving.group.is_witness() && request.entries.iter().any(types::is_stripped) {
         return Err(
             "a data node cannot accept a witness's entries, which have no payload".to_string(),
         );
     }
-    let answer = serving.group.answer_append(request).await;
-    if matches!(answer, Ok(AppendEntriesResponse::Success)) {
-        serving.kept_vote.set(Some(vote));
+    let response = serving.group.handle_append(request).await;
+    if matches!(response, Ok(AppendEntriesResponse::Success)) {
+        serving.persisted_vote.set(Some(vote));
     }
-    written(answer, wire::put_appended)
+    encode_response(response, wire::put_append_response)
 }
 
 /// Answers as soon as the leader's claim was heard: openraft would answer once everything that was
@@ -418,34 +427,34 @@ async fn heartbeat(
     if serving.acknowledged_early.get().is_some()
         && serving.acknowledged_early.get() == previous.map(|id| id.index)
     {
-        serving.group.hear_leader();
+        serving.group.record_leader_contact();
         let success = Ok::<_, String>(AppendEntriesResponse::Success);
-        return written(success, wire::put_appended);
+        return encode_response(success, wire::put_append_response);
     }
-    if serving.kept_vote.get() != Some(vote) {
+    if serving.persisted_vote.get() != Some(vote) {
         return append(serving, request).await;
     }
-    let (sender, heard) = oneshot::channel();
+    let (sender, accepted) = oneshot::channel();
     let appended = std::pin::pin!(append(serving.clone(), request));
     // The core takes this up behind the append: by then the claim was accepted, or not. A log that
     // ends before the leader's idea of it is for openraft to tell.
-    let looked = std::pin::pin!(async {
-        let asked = serving.group.raft.external_request(move |state| {
-            let heard = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();
+    let checked = std::pin::pin!(async {
+        let requested = serving.group.raft.external_request(move |state| {
+            let accepted = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();
             // The append may have been answered first.
-            let _ = sender.send(heard);
+            let _ = sender.send(accepted);
         });
-        asked.await.is_ok() && heard.await == Ok(true)
+        requested.await.is_ok() && accepted.await == Ok(true)
     });
-    match select(appended, looked).await {
-        Either::Left((answer, _)) => answer,
+    match select(appended, checked).await {
+        Either::Left((response, _)) => response,
         Either::Right((true, _)) => {
             #[cfg(feature = "sim")]
-            crate::raft::probe::report_answer(vote, None);
-            serving.group.hear_leader();
-            written(
+            crate::raft::probe::report_ack(vote, None);
+            serving.group.record_leader_contact();
+            encode_response(
                 Ok::<_, String>(AppendEntriesResponse::Success),
-                wire::put_appended,
+                wire::put_append_response,
             )
         }
         Either::Right((false, appended)) => appended.await,

@@ -15,7 +15,7 @@ use rand::RngExt;
 
 use super::channel::Channel;
 use super::connection::Reader;
-use super::handshake::Introduction;
+use super::handshake::Hello;
 use super::lane::Lane;
 use super::*;
 use crate::address::NodeAddress;
@@ -31,12 +31,12 @@ use crate::rt::net::{self, Stream as Socket, run_test};
 /// Keeps what it was asked, and answers `from: request`, or not at all to `silence`.
 #[derive(Default)]
 pub(super) struct Echo {
-    pub(super) asked: RefCell<Vec<Bytes>>,
+    pub(super) requests: RefCell<Vec<Bytes>>,
 }
 
 impl PeerHandler for Echo {
     fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        self.asked.borrow_mut().push(request.clone());
+        self.requests.borrow_mut().push(request.clone());
         async move {
             match &request[..] {
                 b"refuse" => Err("as asked".to_string()),
@@ -69,13 +69,13 @@ pub(super) fn options(node_id: u64, secret: &[u8], scratch: &Path) -> TransportO
         bind: "127.0.0.1".to_string(),
         is_dual_stack: false,
         peer_port: 0,
-        is_alone: false,
+        is_standalone: false,
         admission: Admission {
             secret: secret.into(),
             old_secret: Rc::default(),
             is_open: false,
         },
-        architecture: Architecture::own(),
+        architecture: Architecture::local(),
         certificates: None,
         shared_core: None,
         scratch: scratch.to_path_buf(),
@@ -131,7 +131,7 @@ impl Node {
 
     fn peer(&self) -> Peer {
         Peer {
-            id: self.transport.0.own.node_id,
+            id: self.transport.0.local.node_id,
             address: self.address().to_string(),
         }
     }
@@ -173,7 +173,7 @@ pub(super) async fn until(mut ready: impl FnMut() -> bool) {
 }
 
 #[test]
-fn calls_arrive_in_order_and_each_gets_its_own_answer() {
+fn calls_arrive_in_order_and_responses_match_requests() {
     run_test(async {
         let (one, two) = two_nodes(b"s").await;
         let requests: Vec<Bytes> = (0..500)
@@ -188,25 +188,25 @@ fn calls_arrive_in_order_and_each_gets_its_own_answer() {
             .map(|request| one.transport.call(&two.address(), request.clone()));
         // Dropped answers take nothing from the others.
         let calls: Vec<_> = calls.collect();
-        let answers = join_all(calls).await;
-        for (request, answer) in requests.iter().zip(answers) {
+        let responses = join_all(calls).await;
+        for (request, response) in requests.iter().zip(responses) {
             let expected = match &request[..] {
                 b"late" => b"late".to_vec(),
                 _ => [b"1: ", &request[..]].concat(),
             };
-            assert!(answer.unwrap() == expected);
+            assert!(response.unwrap() == expected);
         }
-        assert!(*two.echo.asked.borrow() == requests);
+        assert!(*two.echo.requests.borrow() == requests);
         let refused = one.transport.call(&two.address(), "refuse".into()).await;
         assert_eq!(refused, Err(CallError::Refused("as asked".into())));
         // A node may ask itself, and both ask each other on connections of their own.
-        let own = one.transport.call(&one.address(), "me".into()).await;
-        assert_eq!(own, Ok("1: me".into()));
+        let to_self = one.transport.call(&one.address(), "me".into()).await;
+        assert_eq!(to_self, Ok("1: me".into()));
         let back = two.transport.call(&one.address(), "back".into()).await;
         assert_eq!(back, Ok("2: back".into()));
         let counters = one.transport.counters();
         assert_eq!(
-            (counters.strangers_dropped, counters.garbage_dropped),
+            (counters.unauthenticated_dropped, counters.protocol_errors),
             (0, 0)
         );
         stop([one, two]).await;
@@ -214,49 +214,49 @@ fn calls_arrive_in_order_and_each_gets_its_own_answer() {
 }
 
 #[test]
-fn a_node_that_went_away_is_told_and_found_again() {
+fn calls_fail_while_a_peer_is_down_and_reconnect_after_restart() {
     run_test(async {
         let (one, two) = two_nodes(b"").await;
         let address = two.address();
         assert!(one.transport.call(&address, "a".into()).await.is_ok());
         // What it may have served is uncertain, what never left is not.
         let silent = one.transport.call(&address, "silence".into());
-        until(|| two.echo.asked.borrow().len() == 2).await;
+        until(|| two.echo.requests.borrow().len() == 2).await;
         let port = two.stop().await;
-        assert!(matches!(silent.await, Err(CallError::Unanswered(_))));
+        assert!(matches!(silent.await, Err(CallError::NoResponse(_))));
         until(|| {
             let call = one.transport.call(&address, "b".into());
             matches!(call.now_or_never(), Some(Err(CallError::NotSent(_))))
         })
         .await;
         let two = Node::start(2, port, b"").await;
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            assert!(begun.elapsed() < Duration::from_secs(60), "no reconnect");
+            assert!(started.elapsed() < Duration::from_secs(60), "no reconnect");
             match one.transport.call(&address, "c".into()).await {
-                Ok(answer) => break assert_eq!(answer, "1: c"),
+                Ok(response) => break assert_eq!(response, "1: c"),
                 Err(CallError::NotSent(_)) => rt::sleep(Duration::from_millis(2)).await,
                 Err(error) => panic!("{error}"),
             }
         }
-        assert_eq!(*two.echo.asked.borrow(), ["c"]);
+        assert_eq!(*two.echo.requests.borrow(), ["c"]);
         assert_eq!(one.transport.counters().reconnects, 1);
         stop([one, two]).await;
     });
 }
 
 #[test]
-fn strangers_are_dropped_and_counted() {
+fn unauthenticated_connections_are_dropped_and_counted() {
     run_test(async {
         let (one, two) = (Node::start(1, 0, b"s").await, Node::start(2, 0, b"t").await);
         let refused = one.transport.call(&two.address(), "a".into()).await;
-        let Err(CallError::NotSent(why)) = refused else {
+        let Err(CallError::NotSent(reason)) = refused else {
             panic!("{refused:?}");
         };
-        assert!(why.contains("secret"), "{why}");
+        assert!(reason.contains("secret"), "{reason}");
         assert_eq!(two.transport.counters().wrong_secrets, 1);
-        assert_eq!(two.transport.counters().strangers_dropped, 1);
-        assert!(two.echo.asked.borrow().is_empty());
+        assert_eq!(two.transport.counters().unauthenticated_dropped, 1);
+        assert!(two.echo.requests.borrow().is_empty());
 
         // Another protocol, noise, and a node that answers with what it was sent.
         let at = |port| format!("127.0.0.1:{port}").parse().unwrap();
@@ -269,7 +269,7 @@ fn strangers_are_dropped_and_counted() {
             let ended = socket.receive(vec![0; 100]).await.0;
             assert!(matches!(ended, Ok(0) | Err(_)));
         }
-        until(|| two.transport.counters().strangers_dropped == 4).await;
+        until(|| two.transport.counters().unauthenticated_dropped == 4).await;
         assert_eq!(two.transport.counters().wrong_secrets, 1);
 
         let mirror = net::Listener::bind(at(0)).unwrap();
@@ -294,56 +294,60 @@ fn strangers_are_dropped_and_counted() {
 }
 
 #[test]
-fn a_raft_lane_reaches_only_the_node_it_was_meant_for() {
+fn raft_requests_check_the_target_and_sender_ids() {
     run_test(async {
         let (one, two) = two_nodes(b"").await;
         let peer = |id| Peer { id, ..two.peer() };
         let request = VoteRequest::new(Vote::new(1, 1), None);
-        let asked = one.transport.pre_vote(&peer(7), request.clone()).await;
+        let result = one.transport.pre_vote(&peer(7), request.clone()).await;
         assert!(
-            asked
+            result
                 .unwrap_err()
                 .to_string()
                 .contains("the address belongs to node 2")
         );
-        let asked = one.transport.pre_vote(&peer(2), request).await;
-        assert!(!asked.unwrap().vote_granted, "it leads its own group");
+        let result = one.transport.pre_vote(&peer(2), request).await;
+        assert!(!result.unwrap().vote_granted, "it leads its own group");
         // Nobody speaks for another.
         let request = VoteRequest::new(Vote::new(1, 3), None);
-        let asked = one.transport.pre_vote(&peer(2), request).await;
-        assert!(asked.is_err());
-        until(|| two.transport.counters().garbage_dropped == 1).await;
+        let result = one.transport.pre_vote(&peer(2), request).await;
+        assert!(result.is_err());
+        until(|| two.transport.counters().protocol_errors == 1).await;
         stop([one, two]).await;
     });
 }
 
 /// Whichever of the two connects: who speaks too little is told what to do, or the other is.
 #[test]
-fn a_node_that_does_not_speak_the_clusters_version_is_refused() {
+fn peer_below_the_cluster_version_is_rejected() {
     run_test(async {
         let (one, two) = two_nodes(b"").await;
-        let spoken = version::spoken();
-        two.transport.set_cluster_version(spoken + 1);
+        let supported = version::supported();
+        two.transport.set_cluster_version(supported + 1);
         for (from, to, expected) in [
-            (&one, &two, version::too_low(spoken + 1, spoken)),
+            (
+                &one,
+                &two,
+                version::unsupported_message(supported + 1, supported),
+            ),
             (
                 &two,
                 &one,
-                format!("the peer supports only up to version {spoken},"),
+                format!("the peer supports only up to version {supported},"),
             ),
         ] {
             let refused = from.transport.call(&to.address(), "a".into()).await;
-            let Err(CallError::NotSent(why)) = refused else {
+            let Err(CallError::NotSent(reason)) = refused else {
                 panic!("{refused:?}");
             };
-            assert!(why.contains(&expected), "{why}");
+            assert!(reason.contains(&expected), "{reason}");
         }
         stop([one, two]).await;
     });
 }
 
 #[test]
-fn no_bytes_of_a_peer_stop_a_node() {
+fn random_frames_from_a_peer_do_not_stop_a_node() {
     run_test(async {
         let (one, two) = two_nodes(b"").await;
         let at = format!("127.0.0.1:{}", two.transport.peer_port());
@@ -353,16 +357,15 @@ fn no_bytes_of_a_peer_stop_a_node() {
             let socket = Socket::connect(at.parse().unwrap()).await.unwrap();
             let channel = Channel::accepted(socket.clone(), None).unwrap();
             let mut reader = Reader::new(channel.clone(), Rc::default());
-            let introduction = Introduction {
+            let hello = Hello {
                 lane,
                 from: 1,
                 to: 2,
             };
-            let versions = one.transport.0.own.versions.get();
-            let let_in =
-                handshake::present(&channel, &mut reader, b"", introduction, versions).await;
-            assert_eq!(let_in.unwrap(), 2);
-            reader.admit(lane, lane.answer_bytes());
+            let versions = one.transport.0.local.versions.get();
+            let accepted = handshake::initiate(&channel, &mut reader, b"", hello, versions).await;
+            assert_eq!(accepted.unwrap(), 2);
+            reader.admit(lane, lane.response_bytes());
             let mut bytes = Vec::new();
             let kind = rng.random_range(0..12);
             // Half of them are plausible to the first field and beyond.
@@ -381,10 +384,10 @@ fn no_bytes_of_a_peer_stop_a_node() {
             }
             socket.send(bytes).await.0.unwrap();
             // An answer, or the end of the connection.
-            let _ = net::within(Duration::from_millis(50), reader.next()).await;
+            let _ = net::with_timeout(Duration::from_millis(50), reader.next()).await;
         }
-        assert!(two.transport.counters().garbage_dropped > 100);
-        assert_eq!(two.transport.counters().strangers_dropped, 0);
+        assert!(two.transport.counters().protocol_errors > 100);
+        assert_eq!(two.transport.counters().unauthenticated_dropped, 0);
         let call = one.transport.call(&two.address(), "still there".into());
         assert_eq!(call.await, Ok("1: still there".into()));
         assert_eq!(two.group.failure(), None);
@@ -393,12 +396,12 @@ fn no_bytes_of_a_peer_stop_a_node() {
 }
 
 #[test]
-fn before_it_serves_and_after_it_stopped_a_node_refuses() {
+fn calls_fail_before_serve_and_after_stop() {
     run_test(async {
         let one = Node::start(1, 0, b"").await;
-        let (deaf, _folder) = listen(2, 0, b"").await;
+        let (not_serving, _folder) = listen(2, 0, b"").await;
         let address = NodeAddress {
-            peer_port: deaf.peer_port(),
+            peer_port: not_serving.peer_port(),
             ..one.address()
         };
         let call = || one.transport.call(&address, "a".into());
@@ -407,18 +410,18 @@ fn before_it_serves_and_after_it_stopped_a_node_refuses() {
         one.stop().await;
         let late = transport.call(&address, "a".into()).await;
         assert!(matches!(late, Err(CallError::NotSent(_))));
-        deaf.stop().await;
+        not_serving.stop().await;
     });
 }
 
 #[test]
-fn what_waits_for_a_node_is_bounded() {
+fn send_queue_to_a_peer_is_bounded() {
     run_test(async {
         let one = Node::start(1, 0, b"").await;
         // Listens, and never reads.
-        let mute = net::Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let unresponsive = net::Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = NodeAddress {
-            peer_port: mute.address().unwrap().port(),
+            peer_port: unresponsive.address().unwrap().port(),
             ..one.address()
         };
         let megabyte = Bytes::from(vec![0; 1 << 20]);
@@ -427,13 +430,13 @@ fn what_waits_for_a_node_is_bounded() {
             let mut call = one.transport.call(&address, megabyte.clone());
             match (&mut call).now_or_never() {
                 None => calls.push(call),
-                Some(answer) => break answer,
+                Some(response) => break response,
             }
         };
-        let Err(CallError::NotSent(why)) = refused else {
+        let Err(CallError::NotSent(reason)) = refused else {
             panic!("{refused:?}");
         };
-        assert!(why.contains("send queue full"), "{why}");
+        assert!(reason.contains("send queue full"), "{reason}");
         assert!((60..70).contains(&calls.len()));
         for call in calls {
             assert!(matches!(call.await, Err(CallError::NotSent(_))));

@@ -23,17 +23,17 @@ use crate::raft::applier::{Applier, VoteStore};
 use crate::raft::group::GroupOptions;
 use crate::raft::peers::{NoPeers, Peers};
 use crate::raft::types::Vote;
-use crate::rt::Moment;
+use crate::rt::CoreInstant;
 use crate::rt::net::{self, Listener, Stream};
 
-use super::admission::{ADVICE, Admission, Door, Strangers};
+use super::admission::{Admission, HandshakeLimiter, PeerAuth, SECRET_HINT};
 use super::architecture::Architecture;
 use super::channel::{PeerCertificates, Tls};
 use super::connection::Outbox;
 use super::counters::{Counters, TransportCounters};
 use super::handshake::Versions;
 use super::lane::{Kind, Lane};
-use super::link::{Link, Own, Target, Waiting, answered};
+use super::link::{Link, LocalNode, ResponseReceiver, Target, await_response};
 use super::receiving::Receiver;
 use super::repeater::{self, Repeater};
 use super::{CallError, PeerHandler};
@@ -51,7 +51,7 @@ pub struct TransportOptions {
     pub peer_port: u16,
     /// Whether no other node is expected: then it listens on loopback only, until others may be taken
     /// or this one asks them something.
-    pub is_alone: bool,
+    pub is_standalone: bool,
     pub admission: Admission,
     pub architecture: Architecture,
     /// Secures connections by TLS, at both ends of each. Beside the secret, not in its place.
@@ -69,7 +69,7 @@ pub struct TransportOptions {
 pub struct Transport(pub(super) Rc<Shared>);
 
 pub(super) struct Shared {
-    pub own: Rc<Own>,
+    pub local: Rc<LocalNode>,
     listeners: RefCell<Vec<Listener>>,
     /// Where it is to listen in the end.
     address: SocketAddr,
@@ -78,9 +78,9 @@ pub(super) struct Shared {
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
     pub serving: RefCell<Option<Serving>>,
     /// Who answers calls on a node without a running group.
-    pub stand_in: RefCell<Option<Rc<dyn PeerHandler>>>,
+    pub fallback_handler: RefCell<Option<Rc<dyn PeerHandler>>>,
     /// When each node last asked something of this one ([`PeerHandler::call`]).
-    pub asked: RefCell<HashMap<u64, Instant>>,
+    pub last_calls: RefCell<HashMap<u64, Instant>>,
     /// Connections from peers, by number.
     pub accepted: RefCell<HashMap<u64, Accepted>>,
     pub accepted_next: Cell<u64>,
@@ -109,7 +109,7 @@ pub(super) struct Serving {
     pub group: Group,
     pub handler: Rc<dyn PeerHandler>,
     /// The vote under which an append was answered last: it is on disk.
-    pub kept_vote: Rc<Cell<Option<Vote>>>,
+    pub persisted_vote: Rc<Cell<Option<Vote>>>,
     /// The last entry that [`Bug::AcknowledgeBeforeCommit`](crate::rt::sim::Bug) acknowledged.
     #[cfg(feature = "sim")]
     pub acknowledged_early: Rc<Cell<Option<u64>>>,
@@ -128,39 +128,42 @@ impl Transport {
         let setup =
             |error| Fatal::Setup(format!("cannot listen for peers at {host}:{port}: {error}"));
         let found = net::resolve(host, port).await.map_err(setup)?;
-        let nowhere = || std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
-        let address = found.first().ok_or_else(nowhere).map_err(setup)?;
-        let door = Door::new(options.admission, tls.is_some());
+        let no_address = || std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
+        let address = found.first().ok_or_else(no_address).map_err(setup)?;
+        let auth = PeerAuth::new(options.admission, tls.is_some());
         let (loopback, other): (IpAddr, IpAddr) = match address.ip() {
             IpAddr::V4(_) => (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::UNSPECIFIED.into()),
             IpAddr::V6(_) => (Ipv6Addr::LOCALHOST.into(), Ipv4Addr::UNSPECIFIED.into()),
         };
         let has_second = options.is_dual_stack && address.ip().is_unspecified();
-        let is_closed = options.is_alone && !door.is_open() && !address.ip().is_loopback();
-        let first = match is_closed {
+        let loopback_only =
+            options.is_standalone && !auth.allows_remote() && !address.ip().is_loopback();
+        let first = match loopback_only {
             true => loopback,
             false => address.ip(),
         };
         let listener = Listener::bind(SocketAddr::new(first, port)).map_err(setup)?;
         let peer_port = listener.address().map_err(setup)?.port();
         if first != address.ip() {
-            tracing::info!("remote peers cannot connect to this node: to run a cluster, {ADVICE}");
+            tracing::info!(
+                "remote peers cannot connect to this node: to run a cluster, {SECRET_HINT}"
+            );
         }
         let counters = Rc::new(Counters::default());
         let transport = Transport(Rc::new(Shared {
             receiver: Receiver::new(options.scratch, counters.clone()),
-            own: Rc::new(Own {
+            local: Rc::new(LocalNode {
                 node_id: options.node_id,
-                door,
-                strangers: Rc::<Strangers>::default(),
+                auth,
+                handshakes: Rc::<HandshakeLimiter>::default(),
                 tls,
                 counters,
                 versions: Cell::new(Versions {
-                    spoken: version::spoken(),
+                    supported: version::supported(),
                     cluster: version::FIRST,
                     architecture: options.architecture,
                 }),
-                trips: RefCell::default(),
+                round_trips: RefCell::default(),
                 moved: RefCell::default(),
             }),
             listeners: RefCell::new(vec![listener.clone()]),
@@ -168,8 +171,8 @@ impl Transport {
             second_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
             links: RefCell::default(),
             serving: RefCell::default(),
-            stand_in: RefCell::default(),
-            asked: RefCell::default(),
+            fallback_handler: RefCell::default(),
+            last_calls: RefCell::default(),
             accepted: RefCell::default(),
             accepted_next: Cell::new(0),
             repeater: Repeater::default(),
@@ -179,13 +182,13 @@ impl Transport {
             stopped: RefCell::new(None),
         }));
         crate::rt::spawn(super::serving::accept(transport.0.clone(), listener));
-        if !is_closed {
+        if !loopback_only {
             transport.0.open_second();
         }
-        crate::rt::spawn(look_after(transport.0.clone()));
-        crate::rt::spawn(super::warm::keep(transport.0.clone()));
+        crate::rt::spawn(sweep(transport.0.clone()));
+        crate::rt::spawn(super::warm::keep_connected(transport.0.clone()));
         if let Some(heartbeat) = options.shared_core {
-            crate::rt::spawn(repeater::show_life(transport.0.clone(), heartbeat));
+            crate::rt::spawn(repeater::run_keepalive(transport.0.clone(), heartbeat));
         }
         Ok(transport)
     }
@@ -197,15 +200,15 @@ impl Transport {
 
     /// Whom to take from now on.
     pub fn set_admission(&self, admission: Admission) {
-        self.0.own.door.change(admission);
-        if self.0.own.door.is_open() {
+        self.0.local.auth.update(admission);
+        if self.0.local.auth.allows_remote() {
             self.0.open();
         }
     }
 
     /// The cluster speaks this version from now on: nodes that do not are refused.
     pub fn set_cluster_version(&self, cluster: u16) {
-        let versions = &self.0.own.versions;
+        let versions = &self.0.local.versions;
         versions.set(Versions {
             cluster,
             ..versions.get()
@@ -217,7 +220,7 @@ impl Transport {
         *self.0.serving.borrow_mut() = Some(Serving {
             group: group.clone(),
             handler,
-            kept_vote: Rc::default(),
+            persisted_vote: Rc::default(),
             #[cfg(feature = "sim")]
             acknowledged_early: Rc::default(),
         });
@@ -225,7 +228,7 @@ impl Transport {
 
     /// From now on has `handler` answer other nodes' calls, on a node that runs no group.
     pub fn serve_calls(&self, handler: Rc<dyn PeerHandler>) {
-        self.0.stand_in.replace(Some(handler));
+        self.0.fallback_handler.replace(Some(handler));
     }
 
     /// One request to a node by its address, also before ids are known. Requests to one address
@@ -247,7 +250,7 @@ impl Transport {
     ///
     /// # Errors
     /// As there.
-    pub fn call_apart(
+    pub fn call_eventual(
         &self,
         to: &NodeAddress,
         request: Bytes,
@@ -267,7 +270,7 @@ impl Transport {
             lane,
         };
         let requested = self.request(target, Kind::Call, |out| out.extend_from_slice(&request));
-        Box::pin(answered(requested))
+        Box::pin(await_response(requested))
     }
 
     /// Whether there is a connection to or from a node, or it is this one. A process that ends closes its connections at
@@ -275,7 +278,7 @@ impl Transport {
     pub fn is_connected(&self, node_id: u64) -> bool {
         let accepted = self.0.accepted.borrow();
         let links = self.0.links.borrow();
-        node_id == self.0.own.node_id
+        node_id == self.0.local.node_id
             || accepted.values().any(|one| one.from == Some(node_id))
             || links
                 .iter()
@@ -285,17 +288,17 @@ impl Transport {
     /// Members, by id and the address at which the cluster knows them, that were found elsewhere: they are tried
     /// there, too. The handshake says whether it is them.
     pub fn set_moved(&self, moved: HashMap<(u64, NodeAddress), NodeAddress>) {
-        *self.0.own.moved.borrow_mut() = moved;
+        *self.0.local.moved.borrow_mut() = moved;
     }
 
     /// What it has seen.
     pub fn counters(&self) -> TransportCounters {
-        self.0.own.counters.read()
+        self.0.local.counters.read()
     }
 
     /// How long heartbeats to each node took, there and back, since the start.
     pub fn round_trips(&self) -> Vec<(u64, Histogram)> {
-        let trips = self.0.own.trips.borrow();
+        let trips = self.0.local.round_trips.borrow();
         trips
             .iter()
             .map(|(id, trips)| (*id, trips.clone()))
@@ -319,7 +322,7 @@ impl Transport {
         accepted.values().for_each(|one| one.stream.shutdown());
         // The group holds this transport: without this neither would ever be gone.
         self.0.serving.borrow_mut().take();
-        self.0.receiver.forget();
+        self.0.receiver.discard();
         self.0.repeater.stop();
         poll_fn(|context| match self.0.running.get() {
             0 => Poll::Ready(()),
@@ -336,7 +339,7 @@ impl Transport {
         target: Target,
         kind: Kind,
         write_payload: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<Waiting, CallError> {
+    ) -> Result<ResponseReceiver, CallError> {
         if self.0.is_stopping() {
             return Err(CallError::NotSent("this node is stopping".into()));
         }
@@ -356,7 +359,7 @@ impl Shared {
         }
         // Who is asked something is to reach this node, too.
         self.open();
-        let link = Link::new(self.own.clone(), target.clone());
+        let link = Link::new(self.local.clone(), target.clone());
         self.links.borrow_mut().insert(target, link.clone());
         link
     }
@@ -398,8 +401,8 @@ impl Shared {
     fn open(self: &Rc<Self>) {
         self.open_second();
         let address = self.address;
-        let is_there = |listener: &Listener| listener.address().is_ok_and(|at| at == address);
-        if self.is_stopping() || self.listeners.borrow().iter().any(is_there) {
+        let is_bound = |listener: &Listener| listener.address().is_ok_and(|at| at == address);
+        if self.is_stopping() || self.listeners.borrow().iter().any(is_bound) {
             return;
         }
         // All addresses include loopback, where it listens already.
@@ -418,16 +421,16 @@ impl Shared {
 }
 
 /// Counts a task until it ends.
-pub(super) struct Running(Rc<Shared>);
+pub(super) struct TaskGuard(Rc<Shared>);
 
-impl Running {
+impl TaskGuard {
     pub(super) fn new(shared: &Rc<Shared>) -> Self {
         shared.running.set(shared.running.get() + 1);
-        Running(shared.clone())
+        TaskGuard(shared.clone())
     }
 }
 
-impl Drop for Running {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         self.0.running.set(self.0.running.get() - 1);
         if self.0.running.get() == 0
@@ -439,18 +442,18 @@ impl Drop for Running {
 }
 
 /// Closes connections that are dead or not needed, until the transport stops.
-async fn look_after(shared: Rc<Shared>) {
+async fn sweep(shared: Rc<Shared>) {
     while !shared.is_stopping() {
         crate::rt::sleep(Duration::from_millis(PEER_SWEEP_MS)).await;
-        let now = Moment::now();
+        let now = CoreInstant::now();
         let mut links = shared.links.borrow_mut();
-        links.retain(|_, link| !link.look_after(now));
+        links.retain(|_, link| !link.sweep(now));
         drop(links);
         let now = now.real;
-        shared.receiver.look_after(now);
-        let since = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
-        let mut asked = shared.asked.borrow_mut();
-        asked.retain(|_, at| now.saturating_duration_since(*at) < since);
+        shared.receiver.sweep(now);
+        let window = Duration::from_millis(PEER_AWAITS_COMMITS_MS);
+        let mut last_calls = shared.last_calls.borrow_mut();
+        last_calls.retain(|_, at| now.saturating_duration_since(*at) < window);
     }
 }
 

@@ -10,16 +10,16 @@ use super::lane::Lane;
 use super::link::Target;
 use super::transport::Shared;
 use crate::address::NodeAddress;
-use crate::limits::PEER_WARM_MS;
-use crate::rt::{self, Moment};
+use crate::limits::PEER_PRECONNECT_MS;
+use crate::rt::{self, CoreInstant};
 
 /// What is used as soon as there is another leader, with how a node is named there.
 const LANES: [Lane; 3] = [Lane::Votes, Lane::Entries, Lane::Node];
 
 /// Sees to them until the transport stops.
-pub(super) async fn keep(shared: Rc<Shared>) {
+pub(super) async fn keep_connected(shared: Rc<Shared>) {
     while !shared.is_stopping() {
-        for (id, address) in fellow_voters(&shared) {
+        for (id, address) in voter_peers(&shared) {
             let Ok(address) = address.parse::<NodeAddress>() else {
                 continue;
             };
@@ -31,15 +31,15 @@ pub(super) async fn keep(shared: Rc<Shared>) {
                     address: address.clone(),
                     lane,
                 };
-                shared.link(target).keep_warm(Moment::now());
+                shared.link(target).keep_warm(CoreInstant::now());
             }
         }
-        rt::sleep(Duration::from_millis(PEER_WARM_MS)).await;
+        rt::sleep(Duration::from_millis(PEER_PRECONNECT_MS)).await;
     }
 }
 
-fn fellow_voters(shared: &Shared) -> Vec<(u64, String)> {
+fn voter_peers(shared: &Shared) -> Vec<(u64, String)> {
     let serving = shared.serving.borrow();
     let group = serving.as_ref().map(|serving| &serving.group);
-    group.map(|group| group.fellow_voters()).unwrap_or_default()
+    group.map(|group| group.voter_peers()).unwrap_or_default()
 }

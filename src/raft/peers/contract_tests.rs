@@ -16,42 +16,42 @@ use super::*;
 type Response = AppendEntriesResponse<Types>;
 
 #[derive(Default)]
-struct Manual {
+struct ManualPeer {
     appends: RefCell<Vec<Option<oneshot::Sender<Response>>>>,
 }
 
-impl Manual {
-    fn answer(&self, number: usize, response: Response) {
+impl ManualPeer {
+    fn respond(&self, number: usize, response: Response) {
         let sender = self.appends.borrow_mut()[number].take();
         sender.unwrap().send(response).unwrap();
     }
 }
 
-impl Peers for Manual {
-    fn append(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> Answer<Response> {
-        let (sender, answer) = oneshot::channel();
+impl Peers for ManualPeer {
+    fn append(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> RpcFuture<Response> {
+        let (sender, receiver) = oneshot::channel();
         self.appends.borrow_mut().push(Some(sender));
-        Box::pin(async { answer.await.map_err(io::Error::other) })
+        Box::pin(async { receiver.await.map_err(io::Error::other) })
     }
 
-    fn heartbeat(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> Answer<Response> {
+    fn heartbeat(&self, _: &Peer, _: AppendEntriesRequest<Types>) -> RpcFuture<Response> {
         Box::pin(async { Ok(Response::Success) })
     }
 
-    fn install(&self, _: &Peer, _: Vote, _: Checkpoint) -> Answer<SnapshotResponse<Types>> {
+    fn install(&self, _: &Peer, _: Vote, _: Checkpoint) -> RpcFuture<SnapshotResponse<Types>> {
         Box::pin(std::future::pending())
     }
 }
 
-async fn client() -> (Rc<Manual>, Client) {
-    let peers = Rc::new(Manual::default());
+async fn client() -> (Rc<ManualPeer>, Client) {
+    let peers = Rc::new(ManualPeer::default());
     let mut network = Network {
         peers: peers.clone(),
         addresses: Addresses::default(),
-        answered: Answered::default(),
+        acks: AckTracker::default(),
         in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
     };
-    network.in_sync.follow(std::iter::empty());
+    network.in_sync.set_members(std::iter::empty());
     (peers, network.new_client(2, &Node::default()).await)
 }
 
@@ -69,23 +69,23 @@ fn append(index: u64) -> AppendEntriesRequest<Types> {
 }
 
 /// Sends entries 1 and 2 in an append each.
-async fn send_two(client: &mut Client) -> Appended<'_> {
+async fn send_two(client: &mut Client) -> AppendResponses<'_> {
     let input = stream::iter([append(1), append(2)]);
-    let mut answers = client.stream_append(input, option()).await.unwrap();
-    assert!(poll!(answers.next()).is_pending());
-    answers
+    let mut responses = client.stream_append(input, option()).await.unwrap();
+    assert!(poll!(responses.next()).is_pending());
+    responses
 }
 
 #[test]
-fn answers_come_in_the_order_of_their_requests() {
+fn responses_are_in_request_order() {
     Glommio::run(async {
         let (peers, mut client) = client().await;
-        let mut answers = send_two(&mut client).await;
-        peers.answer(1, Response::Success);
-        assert!(poll!(answers.next()).is_pending());
-        peers.answer(0, Response::Success);
-        let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
-        assert_eq!(answers, [Ok(Some(id(1, 1))), Ok(Some(id(1, 2)))]);
+        let mut responses = send_two(&mut client).await;
+        peers.respond(1, Response::Success);
+        assert!(poll!(responses.next()).is_pending());
+        peers.respond(0, Response::Success);
+        let responses: Vec<_> = responses.map(Result::unwrap).collect().await;
+        assert_eq!(responses, [Ok(Some(id(1, 1))), Ok(Some(id(1, 2)))]);
     });
 }
 
@@ -99,12 +99,12 @@ fn a_stream_whose_next_entries_are_purged_ends() {
             ..append(5)
         };
         let input = stream::iter([stuck(), stuck()]).chain(stream::pending());
-        let mut answers = client.stream_append(input, option()).await.unwrap();
-        assert!(poll!(answers.next()).is_pending());
-        peers.answer(0, Response::Success);
-        assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(1, 4))));
+        let mut responses = client.stream_append(input, option()).await.unwrap();
+        assert!(poll!(responses.next()).is_pending());
+        peers.respond(0, Response::Success);
+        assert_eq!(responses.next().await.unwrap().unwrap(), Ok(Some(id(1, 4))));
         assert!(matches!(
-            poll!(answers.next()),
+            poll!(responses.next()),
             std::task::Poll::Ready(None)
         ));
     });
@@ -127,27 +127,27 @@ fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
             (Response::PartialSuccess(Some(id(1, 2))), None),
         ] {
             let (peers, mut client) = client().await;
-            let answers = send_two(&mut client).await;
-            peers.answer(0, response);
-            peers.answer(1, Response::Success);
-            let answers: Vec<_> = answers.map(Result::ok).collect().await;
-            assert_eq!(answers, [expected.map(Err)]);
-            assert_eq!(client.line.answered.at(2), None);
+            let responses = send_two(&mut client).await;
+            peers.respond(0, response);
+            peers.respond(1, Response::Success);
+            let responses: Vec<_> = responses.map(Result::ok).collect().await;
+            assert_eq!(responses, [expected.map(Err)]);
+            assert_eq!(client.context.acks.last_acked(2), None);
         }
     });
 }
 
 #[test]
-fn an_answer_confirms_leadership_as_of_its_own_request() {
+fn a_response_confirms_leadership_as_of_its_request() {
     Glommio::run(async {
         let (peers, mut client) = client().await;
-        let answered = client.line.answered.clone();
-        let before = answered.mark();
-        let mut answers = send_two(&mut client).await;
-        let after = answered.mark();
-        peers.answer(0, Response::Success);
-        answers.next().await.unwrap().unwrap().unwrap();
-        assert!(answered.is_behind(2, before) && !answered.is_behind(2, after));
+        let acks = client.context.acks.clone();
+        let before = acks.mark();
+        let mut responses = send_two(&mut client).await;
+        let after = acks.mark();
+        peers.respond(0, Response::Success);
+        responses.next().await.unwrap().unwrap().unwrap();
+        assert!(acks.has_acked_after(2, before) && !acks.has_acked_after(2, after));
     });
 }
 
@@ -161,11 +161,11 @@ fn only_the_heartbeat_worker_uses_the_heartbeat_lane() {
             ..append(1)
         };
         let heartbeat = Box::pin(stream::once(async move { empty() }));
-        let answers = client.stream_append(heartbeat, option()).await;
-        assert!(poll!(answers.unwrap().count()).is_ready());
+        let responses = client.stream_append(heartbeat, option()).await;
+        assert!(poll!(responses.unwrap().count()).is_ready());
         let probe = stream::iter([empty()]).chain(stream::poll_fn(|_| std::task::Poll::Pending));
-        let mut answers = client.stream_append(probe, option()).await.unwrap();
-        assert!(poll!(answers.next()).is_pending());
+        let mut responses = client.stream_append(probe, option()).await.unwrap();
+        assert!(poll!(responses.next()).is_pending());
         assert_eq!(peers.appends.borrow().len(), 1);
     });
 }

@@ -12,7 +12,7 @@
 //! acknowledgements count only once a data voter in another zone has the entry too.
 //!
 //! An out-of-sync voter is not waited for. A voter drops out when it is silent or has lacked an entry for
-//! [`VOTER_LACKS_MS_MAX`], and returns once it lacks only entries younger than [`VOTER_LAGS_MS_MAX`].
+//! [`VOTER_OUT_OF_SYNC_MS`], and returns once it lacks only entries younger than [`VOTER_IN_SYNC_LAG_MS`].
 //!
 //! Not done here: safety. Raft's own rules keep committed entries whoever is elected, using log positions. This
 //! module is about liveness: whether some node *can* be elected.
@@ -27,22 +27,22 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
-use crate::limits::{VOTER_LACKS_MS_MAX, VOTER_LAGS_MS_MAX};
+use crate::limits::{VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
 use crate::log::Log;
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
 use crate::raft::types::{Node, Types};
-use crate::rt::Moment;
+use crate::rt::CoreInstant;
 
 use super::Peers;
 
 /// What is to be decided of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Question {
+pub(super) enum EntryCondition {
     /// Whether a witness may be told of it.
-    MayBeTold,
+    SendToWitness,
     /// Whether it counts that this voter, which has data, has it.
-    Counts(u64),
+    AckCounts(u64),
 }
 
 /// Shared by a leader's ways to its followers, and its group.
@@ -55,10 +55,10 @@ struct Shared {
     log: RefCell<Option<Weak<dyn Log>>>,
     /// Whether the members stand in several zones; and whether it matters at all who is there.
     has_zones: Cell<bool>,
-    matters: Cell<bool>,
+    is_needed: Cell<bool>,
     /// When each node last answered anything.
-    heard: RefCell<BTreeMap<u64, Moment>>,
-    roll: RefCell<LagTracker>,
+    last_response: RefCell<BTreeMap<u64, CoreInstant>>,
+    lag: RefCell<LagTracker>,
     heartbeat: Duration,
     lease: Duration,
 }
@@ -70,29 +70,29 @@ impl InSyncVoters {
             metrics: RefCell::new(None),
             log: RefCell::new(None),
             has_zones: Cell::new(true),
-            matters: Cell::new(true),
-            heard: RefCell::default(),
-            roll: RefCell::new(LagTracker::new(0, Moment::now())),
+            is_needed: Cell::new(true),
+            last_response: RefCell::default(),
+            lag: RefCell::new(LagTracker::new(0, CoreInstant::now())),
             heartbeat,
             lease,
         }))
     }
 
     /// The group runs.
-    pub(in crate::raft) fn begin(&self, metrics: Receiver<RaftMetrics<Types>>, log: Weak<dyn Log>) {
+    pub(in crate::raft) fn start(&self, metrics: Receiver<RaftMetrics<Types>>, log: Weak<dyn Log>) {
         *self.0.log.borrow_mut() = Some(log);
         *self.0.metrics.borrow_mut() = Some(metrics);
     }
 
     /// These are the members from now on.
-    pub(in crate::raft) fn follow<'n>(&self, members: impl Iterator<Item = &'n Node>) {
+    pub(in crate::raft) fn set_members<'n>(&self, members: impl Iterator<Item = &'n Node>) {
         let (mut zones, mut has_witness) = (BTreeSet::new(), false);
         for node in members {
             has_witness |= node.is_witness;
             zones.extend(Some(&node.zone).filter(|zone| !zone.is_empty()));
         }
         self.0.has_zones.set(zones.len() > 1);
-        self.0.matters.set(zones.len() > 1 || has_witness);
+        self.0.is_needed.set(zones.len() > 1 || has_witness);
     }
 
     /// Whether the answers of voters with data have to be looked at.
@@ -101,22 +101,25 @@ impl InSyncVoters {
     }
 
     /// `node` has answered something.
-    pub(super) fn note(&self, node: u64) {
-        if self.0.matters.get() {
-            self.0.heard.borrow_mut().insert(node, Moment::now());
+    pub(super) fn record_response(&self, node: u64) {
+        if self.0.is_needed.get() {
+            self.0
+                .last_response
+                .borrow_mut()
+                .insert(node, CoreInstant::now());
         }
     }
 
     /// Resolves once the answer is yes, for the entry at `index`. Never where this node does not lead any more.
     pub(super) fn wait(
         &self,
-        question: Question,
+        condition: EntryCondition,
         index: u64,
         peers: Rc<dyn Peers>,
     ) -> LocalBoxFuture<'static, ()> {
         let shared = self.0.clone();
         Box::pin(async move {
-            let since = Moment::now();
+            let since = CoreInstant::now();
             let mut metrics = loop {
                 if let Some(metrics) = shared.metrics.borrow().clone() {
                     break metrics;
@@ -124,16 +127,22 @@ impl InSyncVoters {
                 Glommio::sleep(shared.heartbeat).await;
             };
             loop {
-                if shared.answer(&metrics.borrow_watched(), question, (index, since), &*peers) {
+                if shared.is_met(
+                    &metrics.borrow_watched(),
+                    condition,
+                    (index, since),
+                    &*peers,
+                ) {
                     break;
                 }
                 // Whether somebody fell silent is looked at besides.
-                if let Ok(Err(_gone)) = Glommio::timeout(shared.heartbeat, metrics.changed()).await
+                if let Ok(Err(_closed)) =
+                    Glommio::timeout(shared.heartbeat, metrics.changed()).await
                 {
                     return std::future::pending().await;
                 }
             }
-            if question == Question::MayBeTold {
+            if condition == EntryCondition::SendToWitness {
                 let committed = metrics.borrow_watched().local_committed;
                 let is_committed = committed.is_some_and(|id| id.index >= index);
                 shared.synced(index, is_committed).await;
@@ -146,7 +155,7 @@ impl Shared {
     /// Resolves once the leader's log is durable up to `index`; never if it fails or loses the entry.
     async fn synced(&self, index: u64, is_committed: bool) {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has(crate::rt::sim::Bug::WitnessAheadOfData) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::WitnessAheadOfData) {
             return;
         }
         let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
@@ -167,49 +176,51 @@ impl Shared {
         std::future::pending().await
     }
 
-    fn answer(
+    fn is_met(
         &self,
-        now: &RaftMetrics<Types>,
-        question: Question,
-        (index, since): (u64, Moment),
+        metrics: &RaftMetrics<Types>,
+        condition: EntryCondition,
+        (index, since): (u64, CoreInstant),
         peers: &dyn Peers,
     ) -> bool {
-        if !now.state.is_leader() {
+        if !metrics.state.is_leader() {
             return false;
         }
-        let moment = Moment::now();
-        let mut roll = self.roll.borrow_mut();
-        if roll.term != now.current_term {
-            *roll = LagTracker::new(now.current_term, moment);
+        let instant = CoreInstant::now();
+        let mut lag = self.lag.borrow_mut();
+        if lag.term != metrics.current_term {
+            *lag = LagTracker::new(metrics.current_term, instant);
         }
-        let heard = self.heard.borrow();
+        let last_response = self.last_response.borrow();
         // Nobody has to answer a new leader at once.
-        let has_led = moment - roll.since > 2 * self.heartbeat;
+        let grace_is_over = instant - lag.since > 2 * self.heartbeat;
         let is_silent = |id: u64| {
-            let silence = heard.get(&id).map(|at| moment - *at);
-            let is_gone = |silence| silence > 2 * self.heartbeat && !peers.is_connected(id);
-            has_led && silence.is_none_or(|silence| silence > self.lease || is_gone(silence))
+            let idle = last_response.get(&id).map(|at| instant - *at);
+            let is_disconnected = |idle| idle > 2 * self.heartbeat && !peers.is_connected(id);
+            grace_is_over && idle.is_none_or(|idle| idle > self.lease || is_disconnected(idle))
         };
-        let matched = now.replication.as_ref();
+        let matched = metrics.replication.as_ref();
         let voter = |id: &u64| {
-            let node = now.membership_config.get_node(id)?;
+            let node = metrics.membership_config.get_node(id)?;
             Some(Voter {
                 id: *id,
                 zone: &node.zone,
                 is_witness: node.is_witness,
                 matched: matched.and_then(|all| (*all.get(id)?).map(|at| at.index)),
-                is_silent: *id != now.id && is_silent(*id),
+                is_silent: *id != metrics.id && is_silent(*id),
             })
         };
-        let configs = now.membership_config.get_joint_config().iter();
+        let configs = metrics.membership_config.get_joint_config().iter();
         let configs = configs.map(|config| config.iter().filter_map(voter).collect());
         let configs: Vec<Vec<Voter>> = configs.collect();
-        roll.look(&configs, index, moment - since, moment);
-        let is_yes = |config: &Vec<Voter>| match question {
-            Question::MayBeTold => roll.have_data(config, index),
-            Question::Counts(id) => roll.outlasts_zone(config, [now.id, id], index),
+        lag.update(&configs, index, instant - since, instant);
+        let is_met = |config: &Vec<Voter>| match condition {
+            EntryCondition::SendToWitness => lag.have_data(config, index),
+            EntryCondition::AckCounts(id) => {
+                lag.survives_zone_loss(config, [metrics.id, id], index)
+            }
         };
-        configs.iter().all(is_yes)
+        configs.iter().all(is_met)
     }
 }
 
@@ -234,65 +245,65 @@ impl Voter<'_> {
 #[derive(Debug)]
 pub(super) struct LagTracker {
     term: u64,
-    since: Moment,
-    away: BTreeSet<u64>,
-    /// Entries that were asked about, and when: one that is older than [`VOTER_LAGS_MS_MAX`], and those since.
-    asked: VecDeque<(Moment, u64)>,
+    since: CoreInstant,
+    out_of_sync: BTreeSet<u64>,
+    /// Entries that were asked about, and when: one that is older than [`VOTER_IN_SYNC_LAG_MS`], and those since.
+    samples: VecDeque<(CoreInstant, u64)>,
 }
 
 impl LagTracker {
-    pub(super) fn new(term: u64, since: Moment) -> LagTracker {
+    pub(super) fn new(term: u64, since: CoreInstant) -> LagTracker {
         LagTracker {
             term,
             since,
-            away: BTreeSet::new(),
-            asked: VecDeque::new(),
+            out_of_sync: BTreeSet::new(),
+            samples: VecDeque::new(),
         }
     }
 
     /// Finds out who is away, as somebody has waited for so long for what is asked of the entry at `index`.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         configs: &[Vec<Voter>],
         index: u64,
         waited: Duration,
-        now: Moment,
+        now: CoreInstant,
     ) {
-        if self.asked.back().is_none_or(|(_, last)| *last < index) {
-            self.asked.push_back((now, index));
+        if self.samples.back().is_none_or(|(_, last)| *last < index) {
+            self.samples.push_back((now, index));
         }
-        let lags_max = Duration::from_millis(VOTER_LAGS_MS_MAX);
+        let lag_max = Duration::from_millis(VOTER_IN_SYNC_LAG_MS);
         let is_old =
-            |asked: Option<&(Moment, u64)>| asked.is_some_and(|(at, _)| now - *at > lags_max);
-        while is_old(self.asked.get(1)) {
-            self.asked.pop_front();
+            |sample: Option<&(CoreInstant, u64)>| sample.is_some_and(|(at, _)| now - *at > lag_max);
+        while is_old(self.samples.get(1)) {
+            self.samples.pop_front();
         }
-        let old = self.asked.front().filter(|first| is_old(Some(first)));
-        let is_late = waited > Duration::from_millis(VOTER_LACKS_MS_MAX);
+        let old = self.samples.front().filter(|first| is_old(Some(first)));
+        let timed_out = waited > Duration::from_millis(VOTER_OUT_OF_SYNC_MS);
         for voter in configs.iter().flatten().filter(|voter| !voter.is_witness) {
-            if !voter.has(index) && (voter.is_silent || is_late) {
-                self.away.insert(voter.id);
+            if !voter.has(index) && (voter.is_silent || timed_out) {
+                self.out_of_sync.insert(voter.id);
             } else if !voter.is_silent && old.is_some_and(|(_, old)| voter.has(*old)) {
-                self.away.remove(&voter.id);
+                self.out_of_sync.remove(&voter.id);
             }
         }
     }
 
-    fn is_there(&self, voter: &Voter) -> bool {
-        !self.away.contains(&voter.id)
+    fn is_in_sync(&self, voter: &Voter) -> bool {
+        !self.out_of_sync.contains(&voter.id)
     }
 
     /// Whether as many voters with data have an entry as a quorum needs, or as are there.
     pub(super) fn have_data(&self, config: &[Voter], index: u64) -> bool {
         let with_data = || config.iter().filter(|voter| !voter.is_witness);
-        let there = with_data().filter(|voter| self.is_there(voter)).count();
+        let in_sync = with_data().filter(|voter| self.is_in_sync(voter)).count();
         let have = with_data().filter(|voter| voter.has(index)).count();
-        have >= there.min(config.len() / 2 + 1)
+        have >= in_sync.min(config.len() / 2 + 1)
     }
 
     /// Whether the answer of the second of two voters counts, the first of which leads: it is of another zone,
     /// or the zone of both is no quorum, or a voter of another zone has the entry, or all of those are away.
-    pub(super) fn outlasts_zone(&self, config: &[Voter], pair: [u64; 2], index: u64) -> bool {
+    pub(super) fn survives_zone_loss(&self, config: &[Voter], pair: [u64; 2], index: u64) -> bool {
         let zone_of = |id| {
             config
                 .iter()
@@ -306,11 +317,11 @@ impl LagTracker {
         if zone.is_empty() || zone != other || of_zone <= config.len() / 2 {
             return true;
         }
-        let elsewhere =
+        let other_zones =
             |voter: &&Voter| !voter.is_witness && !voter.zone.is_empty() && voter.zone != zone;
-        let mut elsewhere = config.iter().filter(elsewhere).peekable();
-        let has = elsewhere.clone().any(|voter| voter.has(index));
-        has || !elsewhere.any(|voter| self.is_there(voter))
+        let mut other_zones = config.iter().filter(other_zones).peekable();
+        let has = other_zones.clone().any(|voter| voter.has(index));
+        has || !other_zones.any(|voter| self.is_in_sync(voter))
     }
 }
 

@@ -7,8 +7,8 @@
 //!
 //! Not done here: connections (`network`).
 
+mod acks;
 mod addresses;
-mod answered;
 #[cfg(test)]
 mod contract_tests;
 mod in_sync;
@@ -34,15 +34,15 @@ use super::applier::Chunks;
 use super::types::{LeaderId, Node, Types, Vote};
 use pipeline::Pipeline;
 
+pub(super) use acks::{AckTracker, Mark};
 pub(super) use addresses::Addresses;
-pub(super) use answered::{Answered, Mark};
 pub(super) use in_sync::InSyncVoters;
 
 /// A checkpoint with its content, on its way to a peer.
 pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
 /// A peer's answer, or why there is none.
-pub(super) type Answer<T> = LocalBoxFuture<'static, io::Result<T>>;
+pub(super) type RpcFuture<T> = LocalBoxFuture<'static, io::Result<T>>;
 
 /// Carries requests to other nodes. Requests to one node arrive in the order they were made. What an
 /// implementation leaves out reaches nobody.
@@ -51,8 +51,8 @@ pub(super) trait Peers {
         &self,
         to: &Peer,
         _request: AppendEntriesRequest<Types>,
-    ) -> Answer<AppendEntriesResponse<Types>> {
-        to.is_out_of_reach()
+    ) -> RpcFuture<AppendEntriesResponse<Types>> {
+        to.no_transport()
     }
 
     /// An append without entries, by which a leader tells that it is there. It may be answered
@@ -61,18 +61,18 @@ pub(super) trait Peers {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<Types>,
-    ) -> Answer<AppendEntriesResponse<Types>> {
+    ) -> RpcFuture<AppendEntriesResponse<Types>> {
         self.append(to, request)
     }
 
     /// Asks whether a node has voted for nobody else since the leader of `vote`.
-    fn follows(&self, to: &Peer, _vote: Vote) -> Answer<bool> {
-        to.is_out_of_reach()
+    fn follows(&self, to: &Peer, _vote: Vote) -> RpcFuture<bool> {
+        to.no_transport()
     }
 
     /// Asks whether a node would take the lead, if this one left it.
-    fn would_lead(&self, to: &Peer) -> Answer<bool> {
-        to.is_out_of_reach()
+    fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
+        to.no_transport()
     }
 
     /// Whether node `id` has asked something of this one lately: it may wait for an entry to be
@@ -86,13 +86,13 @@ pub(super) trait Peers {
         true
     }
 
-    fn vote(&self, to: &Peer, _request: VoteRequest<Types>) -> Answer<VoteResponse<Types>> {
-        to.is_out_of_reach()
+    fn vote(&self, to: &Peer, _request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+        to.no_transport()
     }
 
     /// Asks whether `vote` would be granted, without anybody keeping a vote.
-    fn pre_vote(&self, to: &Peer, _request: VoteRequest<Types>) -> Answer<VoteResponse<Types>> {
-        to.is_out_of_reach()
+    fn pre_vote(&self, to: &Peer, _request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
+        to.no_transport()
     }
 
     fn install(
@@ -100,16 +100,16 @@ pub(super) trait Peers {
         to: &Peer,
         _vote: Vote,
         _checkpoint: Checkpoint,
-    ) -> Answer<SnapshotResponse<Types>> {
-        to.is_out_of_reach()
+    ) -> RpcFuture<SnapshotResponse<Types>> {
+        to.no_transport()
     }
 
     fn transfer(
         &self,
         to: &Peer,
         _request: TransferLeaderRequest<Types>,
-    ) -> Answer<TransferLeaderResponse<Types>> {
-        to.is_out_of_reach()
+    ) -> RpcFuture<TransferLeaderResponse<Types>> {
+        to.no_transport()
     }
 }
 
@@ -121,7 +121,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn is_out_of_reach<T: 'static>(&self) -> Answer<T> {
+    fn no_transport<T: 'static>(&self) -> RpcFuture<T> {
         let text = format!(
             "node {} at {}: this node has no transport",
             self.id, self.address
@@ -139,7 +139,7 @@ impl Peers for NoPeers {}
 pub(super) struct Network {
     pub peers: Rc<dyn Peers>,
     pub addresses: Addresses,
-    pub answered: Answered,
+    pub acks: AckTracker,
     pub in_sync: InSyncVoters,
 }
 
@@ -148,14 +148,14 @@ impl RaftNetworkFactory<Types> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Node) -> Client {
         Client {
-            line: Line {
+            context: PeerContext {
                 peers: self.peers.clone(),
-                answered: self.answered.clone(),
+                acks: self.acks.clone(),
                 in_sync: self.in_sync.clone(),
                 is_witness: node.is_witness,
             },
             addresses: self.addresses.clone(),
-            first: Peer {
+            initial: Peer {
                 id: target,
                 address: node.addr.clone(),
             },
@@ -164,13 +164,13 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// The answers to a stream of appends.
-type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
 /// The way to one peer, and what is known of all of them.
 #[derive(Clone)]
-pub(super) struct Line {
+pub(super) struct PeerContext {
     pub peers: Rc<dyn Peers>,
-    pub answered: Answered,
+    pub acks: AckTracker,
     pub in_sync: InSyncVoters,
     /// What is sent there goes without data.
     pub is_witness: bool,
@@ -178,28 +178,28 @@ pub(super) struct Line {
 
 /// One peer as openraft sees it.
 pub(super) struct Client {
-    line: Line,
+    context: PeerContext,
     addresses: Addresses,
     /// The peer where it was when this client was made.
-    first: Peer,
+    initial: Peer,
 }
 
 impl Client {
     /// The peer where it is now.
-    fn to(&self) -> Peer {
-        let id = self.first.id;
+    fn peer(&self) -> Peer {
+        let id = self.initial.id;
         match self.addresses.get(id) {
             Some(address) => Peer { id, address },
-            None => self.first.clone(),
+            None => self.initial.clone(),
         }
     }
 
     /// An answer is a sign of life, whatever it says.
-    fn heard<T>(&self, answer: io::Result<T>) -> Result<T, RPCError<Types>> {
-        if answer.is_ok() {
-            self.line.in_sync.note(self.first.id);
+    fn on_response<T>(&self, response: io::Result<T>) -> Result<T, RPCError<Types>> {
+        if response.is_ok() {
+            self.context.in_sync.record_response(self.initial.id);
         }
-        answer.map_err(unreachable)
+        response.map_err(unreachable)
     }
 }
 
@@ -216,19 +216,19 @@ impl RaftNetworkV2<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let answer = self.line.peers.append(&self.to(), request).await;
-        self.heard(answer)
+        let response = self.context.peers.append(&self.peer(), request).await;
+        self.on_response(response)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<Appended<'s>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Unpin + 'static,
     {
-        let pipeline = Pipeline::new(self.line.clone(), self.to(), input);
+        let pipeline = Pipeline::new(self.context.clone(), self.peer(), input);
         Box::pin(async { Ok(pipeline.boxed_local()) })
     }
 
@@ -237,8 +237,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answer = self.line.peers.vote(&self.to(), request).await;
-        self.heard(answer)
+        let response = self.context.peers.vote(&self.peer(), request).await;
+        self.on_response(response)
     }
 
     async fn pre_vote(
@@ -246,8 +246,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answer = self.line.peers.pre_vote(&self.to(), request).await;
-        self.heard(answer)
+        let response = self.context.peers.pre_vote(&self.peer(), request).await;
+        self.on_response(response)
     }
 
     async fn full_snapshot(
@@ -257,13 +257,13 @@ impl RaftNetworkV2<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        if self.line.is_witness {
+        if self.context.is_witness {
             snapshot.snapshot = futures::stream::empty().boxed_local();
         }
-        let installed = self.line.peers.install(&self.to(), vote, snapshot);
+        let installed = self.context.peers.install(&self.peer(), vote, snapshot);
         match select(installed, Box::pin(cancel)).await {
-            Either::Left((answer, _)) => {
-                answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
+            Either::Left((response, _)) => {
+                response.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
             }
             Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
         }
@@ -274,7 +274,7 @@ impl RaftNetworkV2<Types> for Client {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let answer = self.line.peers.transfer(&self.to(), request).await;
-        self.heard(answer)
+        let response = self.context.peers.transfer(&self.peer(), request).await;
+        self.on_response(response)
     }
 }

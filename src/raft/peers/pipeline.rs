@@ -1,7 +1,7 @@
 //! Appends in flight: the next one leaves before the last is answered.
 //!
 //! After every entry, openraft sends an append without entries, which says that the entry is committed. The
-//! next entry's append says it too, so this one is held back for that, for [`PEER_COMMIT_WORD_MS`] at most.
+//! next entry's append says it too, so this one is held back for that, for [`PEER_COMMIT_DELAY_MS`] at most.
 //! Under load that halves the number of appends and answers. A node that waits for a commit is told at once.
 //!
 //! What goes to a witness, and whose answers count, may have to wait for others: see `in_sync`.
@@ -20,20 +20,21 @@ use openraft::raft::{
 };
 
 use crate::limits::{
-    PEER_ANSWERS_HELD, PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT, PEER_COMMIT_WORD_MS,
+    PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT, PEER_COMMIT_DELAY_MS,
+    PEER_HELD_RESPONSES_MAX,
 };
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, LogId, Types};
 use crate::raft::wire;
 
-use super::answered::Sent;
-use super::in_sync::Question;
-use super::{Answer, Line, Peer, unreachable};
+use super::acks::Sent;
+use super::in_sync::EntryCondition;
+use super::{Peer, PeerContext, RpcFuture, unreachable};
 
 /// The answers to the appends of `input`, in their order. Ends with the input, or behind the first
 /// answer that is no success.
 pub(super) struct Pipeline<S> {
-    line: Line,
+    peer: PeerContext,
     to: Peer,
     /// `None` once it has ended.
     input: Option<S>,
@@ -43,9 +44,9 @@ pub(super) struct Pipeline<S> {
     is_heartbeat: bool,
     /// The last entry of what was sent; `None` before anything was.
     sent_last: Option<Option<LogId>>,
-    word: Option<CommitWord>,
+    commit_notice: Option<CommitNotice>,
     /// Entries that a witness is not told of yet, and what is waited for.
-    kept_back: Option<(AppendEntriesRequest<Types>, LocalBoxFuture<'static, ()>)>,
+    deferred: Option<(AppendEntriesRequest<Types>, LocalBoxFuture<'static, ()>)>,
     /// Up to where the other side has the log, by answers that do not count yet; and what the first of them
     /// waits for.
     held: VecDeque<Option<LogId>>,
@@ -53,7 +54,7 @@ pub(super) struct Pipeline<S> {
 }
 
 /// An append that says nothing but what is committed, and until when it waits for one with entries.
-struct CommitWord {
+struct CommitNotice {
     request: AppendEntriesRequest<Types>,
     due: <Glommio as AsyncRuntime>::Sleep,
 }
@@ -63,94 +64,94 @@ struct InFlight {
     previous: Option<LogId>,
     last: Option<LogId>,
     bytes: usize,
-    answer: Answer<AppendEntriesResponse<Types>>,
+    response: RpcFuture<AppendEntriesResponse<Types>>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
-    pub(super) fn new(line: Line, to: Peer, input: S) -> Self {
+    pub(super) fn new(peer: PeerContext, to: Peer, input: S) -> Self {
         let is_heartbeat = input.size_hint() == (1, Some(1));
         Pipeline {
-            line,
+            peer,
             to,
             input: Some(input),
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             is_heartbeat,
             sent_last: None,
-            word: None,
-            kept_back: None,
+            commit_notice: None,
+            deferred: None,
             held: VecDeque::new(),
             held_for: None,
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight.len() < PEER_APPENDS_IN_FLIGHT
             && self.bytes_in_flight < PEER_APPEND_BYTES_IN_FLIGHT
-            && self.kept_back.is_none()
-            && self.held.len() < PEER_ANSWERS_HELD
+            && self.deferred.is_none()
+            && self.held.len() < PEER_HELD_RESPONSES_MAX
     }
 
     /// Whether the other side learns nothing from `request` but what is committed, and can wait for
     /// that.
-    fn can_wait(&self, request: &AppendEntriesRequest<Types>) -> bool {
-        let is_word = request.entries.is_empty() && self.sent_last == Some(request.prev_log_id);
-        is_word && !self.line.peers.awaits_commits(self.to.id)
+    fn can_delay(&self, request: &AppendEntriesRequest<Types>) -> bool {
+        let is_notice = request.entries.is_empty() && self.sent_last == Some(request.prev_log_id);
+        is_notice && !self.peer.peers.awaits_commits(self.to.id)
     }
 
-    fn take(&mut self, mut request: AppendEntriesRequest<Types>) {
+    fn enqueue(&mut self, mut request: AppendEntriesRequest<Types>) {
         if request.entries.is_empty() && request.prev_log_id < request.leader_commit {
             // The next entries were purged, and the input would repeat this request for ever.
             // openraft switches to its current plan for this peer only when the stream ends.
             self.input = None;
-            return self.begin(request);
+            return self.send(request);
         }
-        if self.line.is_witness
+        if self.peer.is_witness
             && let Some(last) = request.entries.last()
         {
             let index = last.log_id.index;
-            request.entries.iter_mut().for_each(types::without_data);
-            self.kept_back = Some((request, self.wait(Question::MayBeTold, index)));
+            request.entries.iter_mut().for_each(types::strip_payload);
+            self.deferred = Some((request, self.wait(EntryCondition::SendToWitness, index)));
             return;
         }
-        if !self.can_wait(&request) {
-            return self.begin(request);
+        if !self.can_delay(&request) {
+            return self.send(request);
         }
-        match &mut self.word {
-            Some(word) => word.request = request,
+        match &mut self.commit_notice {
+            Some(notice) => notice.request = request,
             None => {
-                let due = Glommio::sleep(Duration::from_millis(PEER_COMMIT_WORD_MS));
-                self.word = Some(CommitWord { request, due });
+                let due = Glommio::sleep(Duration::from_millis(PEER_COMMIT_DELAY_MS));
+                self.commit_notice = Some(CommitNotice { request, due });
             }
         }
     }
 
-    fn wait(&self, question: Question, index: u64) -> LocalBoxFuture<'static, ()> {
-        let (in_sync, peers) = (&self.line.in_sync, self.line.peers.clone());
-        in_sync.wait(question, index, peers)
+    fn wait(&self, condition: EntryCondition, index: u64) -> LocalBoxFuture<'static, ()> {
+        let (in_sync, peers) = (&self.peer.in_sync, self.peer.peers.clone());
+        in_sync.wait(condition, index, peers)
     }
 
     /// Takes what is to be sent, as far as there is room.
     fn poll_input(&mut self, context: &mut Context<'_>) {
         loop {
-            if let Some((_, waits)) = &mut self.kept_back {
-                match waits.poll_unpin(context) {
+            if let Some((_, gate)) = &mut self.deferred {
+                match gate.poll_unpin(context) {
                     Poll::Ready(()) => {}
                     Poll::Pending => return,
                 }
             }
-            if let Some((request, _)) = self.kept_back.take() {
-                self.begin(request);
+            if let Some((request, _)) = self.deferred.take() {
+                self.send(request);
             }
-            let has_room = self.has_room();
-            let Some(input) = self.input.as_mut().filter(|_| has_room) else {
+            let has_capacity = self.has_capacity();
+            let Some(input) = self.input.as_mut().filter(|_| has_capacity) else {
                 return;
             };
             match input.poll_next_unpin(context) {
-                Poll::Ready(Some(request)) => self.take(request),
+                Poll::Ready(Some(request)) => self.enqueue(request),
                 Poll::Ready(None) => {
                     self.input = None;
-                    self.begin_word();
+                    self.flush_commit_notice();
                 }
                 Poll::Pending => return,
             }
@@ -163,11 +164,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             return Poll::Pending;
         };
         if let Some(index) = first.map(|id| id.index) {
-            let question = Question::Counts(self.to.id);
-            let waits = self.held_for.take();
-            let mut waits = waits.unwrap_or_else(|| self.wait(question, index));
-            if waits.poll_unpin(context).is_pending() {
-                self.held_for = Some(waits);
+            let condition = EntryCondition::AckCounts(self.to.id);
+            let gate = self.held_for.take();
+            let mut gate = gate.unwrap_or_else(|| self.wait(condition, index));
+            if gate.poll_unpin(context).is_pending() {
+                self.held_for = Some(gate);
                 return Poll::Pending;
             }
         }
@@ -176,22 +177,22 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
     }
 
     /// Sends the word that was kept back, where nothing came that brings it.
-    fn begin_word(&mut self) {
-        if let Some(word) = self.word.take() {
-            self.begin(word.request);
+    fn flush_commit_notice(&mut self) {
+        if let Some(notice) = self.commit_notice.take() {
+            self.send(notice.request);
         }
     }
 
-    fn begin(&mut self, request: AppendEntriesRequest<Types>) {
+    fn send(&mut self, request: AppendEntriesRequest<Types>) {
         // What is committed by now is said here, too.
-        self.word = None;
-        let sent = self.line.answered.count();
+        self.commit_notice = None;
+        let sent = self.peer.acks.record_send();
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
         let bytes = request.entries.iter().map(wire::entry_bytes).sum();
-        let answer = match self.is_heartbeat && request.entries.is_empty() {
-            true => self.line.peers.heartbeat(&self.to, request),
-            false => self.line.peers.append(&self.to, request),
+        let response = match self.is_heartbeat && request.entries.is_empty() {
+            true => self.peer.peers.heartbeat(&self.to, request),
+            false => self.peer.peers.append(&self.to, request),
         };
         let last = last.or(previous);
         self.sent_last = Some(last);
@@ -201,7 +202,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             previous,
             last,
             bytes,
-            answer,
+            response,
         });
     }
 }
@@ -213,36 +214,36 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
         let this = &mut *self;
         loop {
             this.poll_input(context);
-            if let Some(word) = &mut this.word
-                && word.due.poll_unpin(context).is_ready()
+            if let Some(notice) = &mut this.commit_notice
+                && notice.due.poll_unpin(context).is_ready()
             {
-                this.begin_word();
+                this.flush_commit_notice();
             }
             if let Poll::Ready(last) = this.poll_held(context) {
                 return Poll::Ready(Some(Ok(Ok(last))));
             }
             let Some(first) = this.in_flight.front_mut() else {
                 let is_over = this.input.is_none() && this.held.is_empty();
-                return match is_over && this.kept_back.is_none() {
+                return match is_over && this.deferred.is_none() {
                     false => Poll::Pending,
                     true => Poll::Ready(None),
                 };
             };
-            let Poll::Ready(answer) = first.answer.poll_unpin(context) else {
+            let Poll::Ready(response) = first.response.poll_unpin(context) else {
                 return Poll::Pending;
             };
             let (sent, previous, last) = (first.sent, first.previous, first.last);
             this.bytes_in_flight -= first.bytes;
             this.in_flight.pop_front();
-            let result = match answer {
-                Ok(answer) => outcome(answer, previous, last),
+            let result = match response {
+                Ok(response) => outcome(response, previous, last),
                 Err(error) => Err(unreachable(error)),
             };
             match result {
                 Ok(Ok(last)) => {
-                    this.line.answered.note(this.to.id, sent);
-                    this.line.in_sync.note(this.to.id);
-                    let counts = this.is_heartbeat || !this.line.in_sync.has_zones();
+                    this.peer.acks.record_ack(this.to.id, sent);
+                    this.peer.in_sync.record_response(this.to.id);
+                    let counts = this.is_heartbeat || !this.peer.in_sync.has_zones();
                     if counts && this.held.is_empty() {
                         return Poll::Ready(Some(Ok(Ok(last))));
                     }
@@ -252,8 +253,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
                     // What follows was made in the belief that this one would do.
                     this.input = None;
                     this.in_flight.clear();
-                    this.word = None;
-                    this.kept_back = None;
+                    this.commit_notice = None;
+                    this.deferred = None;
                     this.held.clear();
                     this.held_for = None;
                     return Poll::Ready(Some(other));
@@ -264,11 +265,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
 }
 
 fn outcome(
-    answer: AppendEntriesResponse<Types>,
+    response: AppendEntriesResponse<Types>,
     previous: Option<LogId>,
     last: Option<LogId>,
 ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
-    match (answer, previous) {
+    match (response, previous) {
         (AppendEntriesResponse::Success, _) => Ok(Ok(last)),
         (AppendEntriesResponse::PartialSuccess(upto), _) if upto >= previous && upto <= last => {
             Ok(Ok(upto))

@@ -10,24 +10,24 @@ use openraft::EntryPayload;
 use crate::log::Position;
 use crate::raft::types::{Entry, LeaderId, Vote};
 
-use super::super::{Answered, InSyncVoters, Peers};
+use super::super::{AckTracker, InSyncVoters, Peers};
 use super::*;
 
 type Request = AppendEntriesRequest<Types>;
 
 /// Takes everything, and remembers it.
 #[derive(Default)]
-struct Willing {
+struct RecordingPeer {
     /// The last entry and the commit of each append.
-    taken: RefCell<Vec<(Option<u64>, Option<u64>)>>,
+    appends: RefCell<Vec<(Option<u64>, Option<u64>)>>,
     awaits: Cell<bool>,
 }
 
-impl Peers for Willing {
-    fn append(&self, _to: &Peer, request: Request) -> Answer<AppendEntriesResponse<Types>> {
+impl Peers for RecordingPeer {
+    fn append(&self, _to: &Peer, request: Request) -> RpcFuture<AppendEntriesResponse<Types>> {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.map(|id| id.index);
-        self.taken.borrow_mut().push((last, committed));
+        self.appends.borrow_mut().push((last, committed));
         Box::pin(async { Ok(AppendEntriesResponse::Success) })
     }
 
@@ -65,72 +65,72 @@ fn request(last: u64, has_entry: bool, committed: u64) -> Request {
     }
 }
 
-fn begin() -> (
-    Rc<Willing>,
+fn setup() -> (
+    Rc<RecordingPeer>,
     UnboundedSender<Request>,
     Pipeline<UnboundedReceiver<Request>>,
 ) {
-    let peers = Rc::new(Willing::default());
+    let peers = Rc::new(RecordingPeer::default());
     let (requests, input) = unbounded();
     let to = Peer {
         id: 2,
         address: String::new(),
     };
-    let line = Line {
+    let context = PeerContext {
         peers: peers.clone(),
-        answered: Answered::default(),
+        acks: AckTracker::default(),
         in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
         is_witness: false,
     };
-    line.in_sync.follow(std::iter::empty());
-    let pipeline = Pipeline::new(line, to, input);
+    context.in_sync.set_members(std::iter::empty());
+    let pipeline = Pipeline::new(context, to, input);
     (peers, requests, pipeline)
 }
 
 #[test]
-fn the_word_of_a_commit_travels_with_the_next_entry() {
+fn commit_notice_is_merged_into_the_next_append() {
     Glommio::run(async {
-        let (peers, requests, mut pipeline) = begin();
+        let (peers, requests, mut pipeline) = setup();
         requests.unbounded_send(request(5, true, 4)).unwrap();
         assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
         // Entry 5 is committed, and said to be when the next one comes.
         requests.unbounded_send(request(5, false, 5)).unwrap();
         assert!(futures::poll!(pipeline.next()).is_pending());
-        assert_eq!(peers.taken.borrow().len(), 1);
+        assert_eq!(peers.appends.borrow().len(), 1);
         requests.unbounded_send(request(6, true, 5)).unwrap();
         assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(6))));
         assert_eq!(
-            *peers.taken.borrow(),
+            *peers.appends.borrow(),
             [(Some(5), Some(4)), (Some(6), Some(5))]
         );
     });
 }
 
 #[test]
-fn the_word_of_a_commit_leaves_by_itself_where_nothing_follows() {
+fn commit_notice_is_sent_if_no_append_follows() {
     Glommio::run(async {
-        let (peers, requests, mut pipeline) = begin();
+        let (peers, requests, mut pipeline) = setup();
         requests.unbounded_send(request(5, true, 4)).unwrap();
         pipeline.next().await.unwrap().unwrap().unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         requests.unbounded_send(request(5, false, 5)).unwrap();
         assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
-        assert!(begun.elapsed() >= Duration::from_millis(PEER_COMMIT_WORD_MS));
-        assert_eq!(peers.taken.borrow()[1], (None, Some(5)));
+        assert!(started.elapsed() >= Duration::from_millis(PEER_COMMIT_DELAY_MS));
+        assert_eq!(peers.appends.borrow()[1], (None, Some(5)));
 
         // One that waits for it is told at once.
         peers.awaits.set(true);
         requests.unbounded_send(request(5, false, 5)).unwrap();
-        let told = futures::poll!(pipeline.next());
-        assert!(matches!(told, Poll::Ready(Some(Ok(Ok(_))))));
+        let polled = futures::poll!(pipeline.next());
+        assert!(matches!(polled, Poll::Ready(Some(Ok(Ok(_))))));
         peers.awaits.set(false);
 
         // And whoever is left at the end.
         requests.unbounded_send(request(5, false, 5)).unwrap();
         drop(requests);
-        let told = futures::poll!(pipeline.next());
-        assert!(matches!(told, Poll::Ready(Some(Ok(Ok(_))))));
+        let polled = futures::poll!(pipeline.next());
+        assert!(matches!(polled, Poll::Ready(Some(Ok(Ok(_))))));
         assert!(pipeline.next().await.is_none());
-        assert_eq!(peers.taken.borrow().len(), 4);
+        assert_eq!(peers.appends.borrow().len(), 4);
     });
 }

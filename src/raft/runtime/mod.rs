@@ -7,7 +7,7 @@
 //! - A spawned task is detached: glommio would cancel it together with its handle.
 //! - A panic inside a spawned task ends that task only and shows in its handle. glommio by itself
 //!   would unwind the executor's thread, and with it every shard and connection of that core.
-//! - openraft's clock is the core's own ([`Moment`]): a node that was busy does not take its late
+//! - openraft's clock is the core's own ([`CoreInstant`]): a node that was busy does not take its late
 //!   timers for the silence of others. What nodes promise each other goes by everybody's clock, and
 //!   is looked after in `group/`.
 //! - No borrow of a channel's state is held while a waker, a destructor or a caller's code runs.
@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use openraft::AsyncRuntime;
 
-use crate::rt::Moment;
+use crate::rt::CoreInstant;
 
 pub(super) use tasks::{Glommio, JoinHandle, yield_if_needed};
 pub(super) use timer::Elapsed;
@@ -71,15 +71,15 @@ impl JoinError {
     }
 }
 
-impl openraft::Instant for Moment {
-    fn now() -> Moment {
-        Moment::now()
+impl openraft::Instant for CoreInstant {
+    fn now() -> CoreInstant {
+        CoreInstant::now()
     }
 }
 
 impl Glommio {
     /// A future that may take until `deadline`.
-    pub(super) fn by<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
+    pub(super) fn with_deadline<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
         Timeout::new(deadline.saturating_duration_since(Instant::now()), future)
     }
 }
@@ -88,7 +88,7 @@ impl AsyncRuntime for Glommio {
     type JoinError = JoinError;
     type JoinHandle<T: 'static> = JoinHandle<T>;
     type Sleep = Sleep;
-    type Instant = Moment;
+    type Instant = CoreInstant;
     type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R>> = Timeout<T>;
     type ThreadLocalRng = rand::rngs::ThreadRng;
@@ -113,16 +113,16 @@ impl AsyncRuntime for Glommio {
         Sleep::new(duration)
     }
 
-    fn sleep_until(deadline: Moment) -> Sleep {
-        Sleep::new(deadline - Moment::now())
+    fn sleep_until(deadline: CoreInstant) -> Sleep {
+        Sleep::new(deadline - CoreInstant::now())
     }
 
     fn timeout<R, F: Future<Output = R>>(duration: Duration, future: F) -> Timeout<F> {
         Timeout::new(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R>>(deadline: Moment, future: F) -> Timeout<F> {
-        Timeout::new(deadline - Moment::now(), future)
+    fn timeout_at<R, F: Future<Output = R>>(deadline: CoreInstant, future: F) -> Timeout<F> {
+        Timeout::new(deadline - CoreInstant::now(), future)
     }
 
     fn is_panic(error: &JoinError) -> bool {
@@ -138,7 +138,7 @@ impl AsyncRuntime for Glommio {
     /// # Panics
     /// If the kernel does not grant an io_uring.
     fn new(_threads: usize) -> Self {
-        Glommio::alone()
+        Glommio::standalone()
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T

@@ -42,7 +42,7 @@ impl<T> Channel<T> {
         }
     }
 
-    fn wait_for_room(&self, cx: &Context<'_>) {
+    fn wait_for_capacity(&self, cx: &Context<'_>) {
         let mut waiting = self.senders_waiting.borrow_mut();
         if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
             waiting.push(cx.waker().clone());
@@ -94,7 +94,7 @@ impl<T> openraft_rt::MpscSender<Mpsc, T> for Sender<T> {
         poll_fn(|cx| {
             let mut queue = channel.queue.borrow_mut();
             if !channel.closed.get() && queue.len() >= channel.capacity {
-                channel.wait_for_room(cx);
+                channel.wait_for_capacity(cx);
                 return Poll::Pending;
             }
             let Some(value) = value.take() else {

@@ -16,7 +16,7 @@ use super::JoinError;
 pub(in crate::raft) struct Glommio;
 
 impl Glommio {
-    pub(super) fn alone() -> Self {
+    pub(super) fn standalone() -> Self {
         Glommio
     }
 

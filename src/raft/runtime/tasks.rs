@@ -25,7 +25,7 @@ impl fmt::Debug for Glommio {
 impl Glommio {
     /// # Panics
     /// If the kernel does not grant an io_uring.
-    pub(super) fn alone() -> Self {
+    pub(super) fn standalone() -> Self {
         Glommio(Executor::new(Backend::Uring).expect("an executor for a test"))
     }
 

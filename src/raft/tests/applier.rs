@@ -53,12 +53,12 @@ impl TestApplier {
     pub fn restart(&self) -> Rc<Self> {
         let next = Self::new();
         if let Some((meta, state)) = self.checkpoint.borrow().clone() {
-            next.begin_at(meta, state);
+            next.restore(meta, state);
         }
         next
     }
 
-    fn begin_at(&self, meta: CheckpointMeta, state: Vec<Bytes>) {
+    fn restore(&self, meta: CheckpointMeta, state: Vec<Bytes>) {
         self.last.set(Some(meta.position));
         *self.membership.borrow_mut() = meta.membership.clone();
         *self.state.borrow_mut() = state.clone();
@@ -133,13 +133,13 @@ impl Applier for TestApplier {
     fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
         async move {
             let state = chunks.try_collect().await?;
-            self.begin_at(meta, state);
+            self.restore(meta, state);
             Ok(())
         }
         .boxed_local()
     }
 
-    fn failed(&self, tag: u64, why: Unavailable) {
-        self.events.borrow_mut().push(Event::Failed(tag, why));
+    fn failed(&self, tag: u64, reason: Unavailable) {
+        self.events.borrow_mut().push(Event::Failed(tag, reason));
     }
 }

@@ -33,7 +33,7 @@ impl Applier for StallingApplier {
 
     fn skip(&self, _: Position, _: Option<Bytes>) {}
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         !self.is_stalled.get()
     }
 

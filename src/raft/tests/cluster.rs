@@ -19,7 +19,7 @@ fn elects_commits_and_fails_over() {
             .await
             .expect("a leader");
         propose(old, 0..50).await;
-        cluster.agree(&payloads(0..50)).await;
+        cluster.wait_converged(&payloads(0..50)).await;
         old.group.read_index().await.expect("a quorum is there");
         let follower = cluster
             .nodes
@@ -29,14 +29,14 @@ fn elects_commits_and_fails_over() {
         assert_eq!(follower.group.state().role, Role::Follower);
         assert_eq!(follower.group.state().leader, Some(old.id));
         let term = old.group.state().term;
-        let elsewhere = Unavailable::NotLeader {
+        let not_leader = Unavailable::NotLeader {
             leader: old.id,
             address: format!("node-{}", old.id),
         };
-        assert_eq!(follower.group.read_index().await, Err(elsewhere));
+        assert_eq!(follower.group.read_index().await, Err(not_leader));
 
         // What the old leader takes after the cut is nobody's: it must not be acknowledged.
-        cluster.lan.cut(old.id);
+        cluster.lan.isolate(old.id);
         old.group
             .propose(999, Bytes::from_static(b"lost"), true)
             .expect("it still leads");
@@ -47,34 +47,34 @@ fn elects_commits_and_fails_over() {
         assert_eq!(old.applier.state(), payloads(0..50));
 
         cluster.lan.heal(old.id);
-        cluster.agree(&payloads(0..60)).await;
+        cluster.wait_converged(&payloads(0..60)).await;
         assert!(!old.group.is_leader());
         let lost = Event::Failed(999, Unavailable::Uncertain);
         assert!(old.applier.events().contains(&lost));
         old.group
             .propose(1000, Bytes::new(), true)
             .expect("it can be asked");
-        let elsewhere = Unavailable::NotLeader {
+        let not_leader = Unavailable::NotLeader {
             leader: new.id,
             address: format!("node-{}", new.id),
         };
-        let refused = Event::Failed(1000, elsewhere);
+        let refused = Event::Failed(1000, not_leader);
         until(|| old.applier.events().contains(&refused).then_some(())).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_node_behind_the_purged_log_receives_the_checkpoint() {
+fn a_node_that_needs_purged_entries_receives_the_checkpoint() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await.id;
         propose(cluster.node(leader), 0..10).await;
-        cluster.agree(&payloads(0..10)).await;
+        cluster.wait_converged(&payloads(0..10)).await;
 
-        let away = 1 + leader % 3;
-        cluster.lan.cut(away);
-        cluster.node(away).group.stop().await;
+        let lagging = 1 + leader % 3;
+        cluster.lan.isolate(lagging);
+        cluster.node(lagging).group.stop().await;
         propose(cluster.node(leader), 10..40).await;
         let meta = cluster
             .node(leader)
@@ -85,12 +85,12 @@ fn a_node_behind_the_purged_log_receives_the_checkpoint() {
         let purged = || cluster.node(leader).group.state().purged_index;
         until(|| (purged() == Some(meta.position.index)).then_some(())).await;
 
-        cluster.restart(away).await;
-        cluster.lan.heal(away);
-        cluster.agree(&payloads(0..40)).await;
+        cluster.restart(lagging).await;
+        cluster.lan.heal(lagging);
+        cluster.wait_converged(&payloads(0..40)).await;
         propose(cluster.leader(|_| true).await, 40..45).await;
-        cluster.agree(&payloads(0..45)).await;
-        let state = cluster.node(away).group.state();
+        cluster.wait_converged(&payloads(0..45)).await;
+        let state = cluster.node(lagging).group.state();
         assert_eq!(state.checkpoint_index, Some(meta.position.index));
         assert_eq!(state.voters.len(), 3);
         cluster.stop().await;
@@ -109,7 +109,7 @@ fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
         deposed.group.add_learner(member(4)).await.expect("added");
         propose(deposed, 5..10).await;
 
-        cluster.lan.cut(old);
+        cluster.lan.isolate(old);
         let length = deposed.log.records().len();
         for (tag, payload) in (100..).zip(payloads(100..150)) {
             let proposed = deposed.group.propose(tag, payload, true);
@@ -128,14 +128,14 @@ fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
 
         cluster.restart(old).await;
         cluster.lan.heal(old);
-        cluster.agree(&payloads(0..20)).await;
+        cluster.wait_converged(&payloads(0..20)).await;
         assert_eq!(cluster.node(old).group.state().members.len(), 4);
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_whole_cluster_restarts_with_everything_it_acknowledged() {
+fn a_full_cluster_restart_keeps_all_acknowledged_entries() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         propose(cluster.leader(|_| true).await, 0..30).await;

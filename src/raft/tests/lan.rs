@@ -16,39 +16,39 @@ use openraft::raft::{
 };
 
 use crate::log::Log;
-use crate::raft::peers::{Answer, Checkpoint, Peer, Peers};
+use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{Types, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
 
 /// The way from one node to another. What is lost is noticed after a while, as by a deadline.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Way {
+pub struct LinkFaults {
     pub is_cut: bool,
     pub delay: Duration,
     /// How many of a hundred messages are lost.
     pub loss_percent: u8,
     /// Answers wait, as in a connection that nothing gets through, and come when it is over.
-    pub holds_answers: bool,
+    pub holds_responses: bool,
 }
 
 /// A kind of message on its way from one node to another.
-type Line = (u64, u64, &'static str);
+type FlowKey = (u64, u64, &'static str);
 
 /// All nodes, and the ways between them. A node is reached by its address.
 #[derive(Default)]
 pub struct Lan {
     nodes: RefCell<HashMap<String, (u64, Group)>>,
-    ways: RefCell<HashMap<(u64, u64), Way>>,
+    links: RefCell<HashMap<(u64, u64), LinkFaults>>,
     /// The end of the last message of each kind on each way: messages of a kind keep their order.
-    lines: RefCell<HashMap<Line, oneshot::Receiver<()>>>,
+    flows: RefCell<HashMap<FlowKey, oneshot::Receiver<()>>>,
     /// Requests that reached their node, by the kind's name.
     served: RefCell<HashMap<&'static str, u64>>,
     /// Answers that are held look again when theirs is dropped.
     held: RefCell<Vec<oneshot::Sender<()>>>,
     /// State of the generator that decides what is lost.
-    dice: Cell<u64>,
-    /// See [`Lan::cut_before`].
+    rng: Cell<u64>,
+    /// See [`Lan::isolate_before`].
     pending_cut: Cell<Option<(&'static str, u64)>>,
 }
 
@@ -73,71 +73,71 @@ impl Lan {
     }
 
     /// Changes the way from `from` to `to`.
-    pub fn set(&self, from: u64, to: u64, way: Way) {
-        self.ways.borrow_mut().insert((from, to), way);
+    pub fn set(&self, from: u64, to: u64, link: LinkFaults) {
+        self.links.borrow_mut().insert((from, to), link);
         self.held.take();
     }
 
     /// Lets answers from `from` to `to` wait until another word on that way.
-    pub fn hold_answers(&self, from: u64, to: u64) {
-        let holds_answers = true;
+    pub fn hold_responses(&self, from: u64, to: u64) {
+        let holds_responses = true;
         self.set(
             from,
             to,
-            Way {
-                holds_answers,
-                ..self.way(from, to)
+            LinkFaults {
+                holds_responses,
+                ..self.link(from, to)
             },
         );
     }
 
-    pub fn cut_way(&self, from: u64, to: u64) {
+    pub fn cut_link(&self, from: u64, to: u64) {
         let is_cut = true;
         self.set(
             from,
             to,
-            Way {
+            LinkFaults {
                 is_cut,
-                ..self.way(from, to)
+                ..self.link(from, to)
             },
         );
     }
 
     /// Cuts all ways between one side and the other.
-    pub fn part(&self, one: &[u64], other: &[u64]) {
+    pub fn partition(&self, one: &[u64], other: &[u64]) {
         for a in one {
             for b in other {
-                self.cut_way(*a, *b);
-                self.cut_way(*b, *a);
+                self.cut_link(*a, *b);
+                self.cut_link(*b, *a);
             }
         }
     }
 
     /// Cuts `id` off from everybody.
-    pub fn cut(&self, id: u64) {
+    pub fn isolate(&self, id: u64) {
         let others: Vec<u64> = self
             .ids()
             .into_iter()
             .filter(|other| *other != id)
             .collect();
-        self.part(&[id], &others);
+        self.partition(&[id], &others);
     }
 
     /// Cuts `id` off as soon as a message of `kind` is sent to it.
-    pub fn cut_before(&self, kind: &'static str, id: u64) {
+    pub fn isolate_before(&self, kind: &'static str, id: u64) {
         self.pending_cut.set(Some((kind, id)));
     }
 
     /// Heals all ways of `id`.
     pub fn heal(&self, id: u64) {
-        self.ways
+        self.links
             .borrow_mut()
             .retain(|(from, to), _| *from != id && *to != id);
         self.held.take();
     }
 
     pub fn heal_all(&self) {
-        self.ways.borrow_mut().clear();
+        self.links.borrow_mut().clear();
         self.held.take();
     }
 
@@ -149,47 +149,47 @@ impl Lan {
         self.served.borrow().get(kind).copied().unwrap_or(0)
     }
 
-    fn way(&self, from: u64, to: u64) -> Way {
-        let ways = self.ways.borrow();
-        ways.get(&(from, to)).copied().unwrap_or_default()
+    fn link(&self, from: u64, to: u64) -> LinkFaults {
+        let links = self.links.borrow();
+        links.get(&(from, to)).copied().unwrap_or_default()
     }
 
     fn is_lost(&self, percent: u8) -> bool {
-        let dice = self.dice.get();
-        let dice = dice
+        let state = self.rng.get();
+        let state = state
             .wrapping_mul(6364136223846793005)
             .wrapping_add(1442695040888963407);
-        self.dice.set(dice);
-        (dice >> 33) % 100 < u64::from(percent)
+        self.rng.set(state);
+        (state >> 33) % 100 < u64::from(percent)
     }
 
     async fn hold(&self, from: u64, to: u64) {
-        while self.way(from, to).holds_answers {
-            let (held, over) = oneshot::channel();
+        while self.link(from, to).holds_responses {
+            let (held, released) = oneshot::channel();
             self.held.borrow_mut().push(held);
             // It is dropped, never sent.
-            let _ = over.await;
+            let _ = released.await;
         }
     }
 
     /// Takes a message from one node to another, behind those of its kind before it.
-    async fn carry(&self, from: u64, to: u64, kind: &'static str) -> io::Result<()> {
+    async fn deliver(&self, from: u64, to: u64, kind: &'static str) -> io::Result<()> {
         if self.pending_cut.get() == Some((kind, to)) {
             self.pending_cut.take();
-            self.cut(to);
+            self.isolate(to);
         }
         let (ended, end) = oneshot::channel();
-        let before = self.lines.borrow_mut().insert((from, to, kind), end);
-        let way = self.way(from, to);
-        if !way.delay.is_zero() {
-            Glommio::sleep(way.delay).await;
+        let before = self.flows.borrow_mut().insert((from, to, kind), end);
+        let link = self.link(from, to);
+        if !link.delay.is_zero() {
+            Glommio::sleep(link.delay).await;
         }
         if let Some(before) = before {
             // Its sender is dropped, there as here.
             let _ = before.await;
         }
         drop(ended);
-        if self.way(from, to).is_cut || self.is_lost(way.loss_percent) {
+        if self.link(from, to).is_cut || self.is_lost(link.loss_percent) {
             Glommio::sleep(Duration::from_millis(10)).await;
             return Err(io::ErrorKind::HostUnreachable.into());
         }
@@ -225,7 +225,7 @@ impl Port {
         kind: &'static str,
         to: &Peer,
         request: impl FnOnce(Group) -> F + 'static,
-    ) -> Answer<T>
+    ) -> RpcFuture<T>
     where
         T: 'static,
         E: std::fmt::Display,
@@ -237,14 +237,14 @@ impl Port {
             let node = lan.nodes.borrow().get(&to.address).cloned();
             let reached = node.filter(|(id, _)| *id == to.id);
             let (id, node) = reached.ok_or(io::ErrorKind::HostUnreachable)?;
-            lan.carry(from, id, kind).await?;
+            lan.deliver(from, id, kind).await?;
             *lan.served.borrow_mut().entry(kind).or_default() += 1;
-            let answer = request(node)
+            let response = request(node)
                 .await
                 .map_err(|error| io::Error::other(error.to_string()));
             lan.hold(id, from).await;
-            lan.carry(id, from, kind).await?;
-            answer
+            lan.deliver(id, from, kind).await?;
+            response
         });
         Box::pin(async {
             called
@@ -259,35 +259,35 @@ impl Peers for Port {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<Types>,
-    ) -> Answer<AppendEntriesResponse<Types>> {
+    ) -> RpcFuture<AppendEntriesResponse<Types>> {
         self.call("append", to, |node| async move {
-            node.answer_append(request).await
+            node.handle_append(request).await
         })
     }
 
-    fn follows(&self, to: &Peer, vote: Vote) -> Answer<bool> {
+    fn follows(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
         self.call("follows", to, move |node| async move {
             Ok::<_, io::Error>(node.follows(vote))
         })
     }
 
-    fn would_lead(&self, to: &Peer) -> Answer<bool> {
+    fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
         self.call("would-lead", to, |node| async move {
             Ok::<_, io::Error>(node.would_lead())
         })
     }
 
-    fn vote(&self, to: &Peer, request: VoteRequest<Types>) -> Answer<VoteResponse<Types>> {
+    fn vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
         self.call(
             "vote",
             to,
-            |node| async move { node.answer_vote(request).await },
+            |node| async move { node.handle_vote(request).await },
         )
     }
 
-    fn pre_vote(&self, to: &Peer, request: VoteRequest<Types>) -> Answer<VoteResponse<Types>> {
+    fn pre_vote(&self, to: &Peer, request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
         self.call("pre-vote", to, |node| async move {
-            node.answer_pre_vote(request).await
+            node.handle_pre_vote(request).await
         })
     }
 
@@ -296,9 +296,9 @@ impl Peers for Port {
         to: &Peer,
         vote: Vote,
         checkpoint: Checkpoint,
-    ) -> Answer<SnapshotResponse<Types>> {
+    ) -> RpcFuture<SnapshotResponse<Types>> {
         self.call("install", to, move |node| async move {
-            node.answer_install(vote, checkpoint).await
+            node.handle_install(vote, checkpoint).await
         })
     }
 
@@ -306,9 +306,9 @@ impl Peers for Port {
         &self,
         to: &Peer,
         request: TransferLeaderRequest<Types>,
-    ) -> Answer<TransferLeaderResponse<Types>> {
+    ) -> RpcFuture<TransferLeaderResponse<Types>> {
         self.call("transfer", to, |node| async move {
-            node.answer_transfer(request).await
+            node.handle_transfer(request).await
         })
     }
 }

@@ -74,9 +74,9 @@ impl Cluster {
             bind: "127.0.0.1".to_string(),
             is_dual_stack: false,
             peer_port: peer_port.parse().expect("a port"),
-            is_alone: false,
+            is_standalone: false,
             admission: Admission::default(),
-            architecture: Architecture::own(),
+            architecture: Architecture::local(),
             certificates: None,
             shared_core: None,
             scratch: self.folder.path().join(id.to_string()),
@@ -124,18 +124,18 @@ impl Cluster {
     }
 
     /// It leads, and a quorum has heard it: one newly elected refuses writes until then.
-    fn takes_writes(&self, id: u64) -> bool {
-        let standing = self.group(id).standing();
-        standing.leads && standing.has_quorum
+    fn accepts_writes(&self, id: u64) -> bool {
+        let status = self.group(id).status();
+        status.leads && status.has_quorum
     }
 
     async fn leader(&self) -> u64 {
         until(|| {
             let running = self.nodes.iter().filter(|node| node.running.is_some());
             running.map(|node| node.id).find(|id| {
-                let standing = self.group(*id).standing();
+                let status = self.group(*id).status();
                 // Newly elected, it refuses writes until a quorum has heard it.
-                standing.leads && standing.has_quorum
+                status.leads && status.has_quorum
             })
         })
         .await
@@ -155,7 +155,7 @@ impl Cluster {
         applier.events.borrow_mut().clear();
     }
 
-    async fn agree(&self, count: usize) {
+    async fn wait_converged(&self, count: usize) {
         let state = |node: &Node| node.applier.state();
         until(|| {
             let first = state(&self.nodes[0]);
@@ -200,7 +200,7 @@ fn elects_commits_and_fails_over() {
         cluster.propose(old, payloads(18, 500_000)).await;
         // In several entries, between others.
         cluster.propose(old, payloads(2, 5_000_000)).await;
-        cluster.agree(320).await;
+        cluster.wait_converged(320).await;
         cluster
             .group(old)
             .read_index()
@@ -211,15 +211,15 @@ fn elects_commits_and_fails_over() {
         let new = cluster.leader().await;
         cluster.propose(new, payloads(10, 10)).await;
         cluster.run(old).await;
-        cluster.agree(330).await;
+        cluster.wait_converged(330).await;
         cluster
             .propose(cluster.leader().await, payloads(10, 10))
             .await;
-        cluster.agree(340).await;
+        cluster.wait_converged(340).await;
         for id in 1..=3 {
             let counters = cluster.counters(id);
             assert_eq!(
-                (counters.strangers_dropped, counters.garbage_dropped),
+                (counters.unauthenticated_dropped, counters.protocol_errors),
                 (0, 0)
             );
         }
@@ -236,20 +236,20 @@ fn leadership_is_transferred_over_the_wire() {
         let new = 1 + old % 3;
         let trigger = cluster.group(old).raft.trigger();
         trigger.transfer_leader(new).await.expect("it leads");
-        until(|| cluster.takes_writes(new).then_some(())).await;
+        until(|| cluster.accepts_writes(new).then_some(())).await;
         cluster.propose(new, payloads(5, 10)).await;
-        cluster.agree(10).await;
+        cluster.wait_converged(10).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn heartbeats_pass_stuffed_entries_and_a_stalled_disk() {
+fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
     run_test(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader().await;
         cluster.propose(leader, payloads(5, 10)).await;
-        cluster.agree(5).await;
+        cluster.wait_converged(5).await;
         let term = cluster.group(leader).state().term;
         // Neither follower's disk answers; entries pile up in front of them, far more than may be
         // in flight, for many times what an election waits.
@@ -260,26 +260,29 @@ fn heartbeats_pass_stuffed_entries_and_a_stalled_disk() {
             let proposed = cluster.group(leader).propose(tag, payload, true);
             proposed.expect("room in the queue");
         }
-        let (begun, mut rounds) = (Instant::now(), 0);
-        while begun.elapsed() < Duration::from_secs(2) || rounds <= 5 {
-            assert!(begun.elapsed() < Duration::from_secs(60), "{rounds} rounds");
+        let (started, mut rounds) = (Instant::now(), 0);
+        while started.elapsed() < Duration::from_secs(2) || rounds <= 5 {
+            assert!(
+                started.elapsed() < Duration::from_secs(60),
+                "{rounds} rounds"
+            );
             for id in 1..=3 {
                 assert_eq!(cluster.group(id).state().term, term, "an election");
             }
             assert!(cluster.group(leader).is_leader());
             // A quorum is asked by heartbeats, which do not wait for any disk.
-            let asked = cluster
+            let round = cluster
                 .group(leader)
                 .raft
                 .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
-            let asked = rt::net::within(Duration::from_secs(1), asked).await;
-            rounds += u64::from(asked.is_some_and(|asked| asked.is_ok()));
+            let round = rt::net::with_timeout(Duration::from_secs(1), round).await;
+            rounds += u64::from(round.is_some_and(|round| round.is_ok()));
         }
         assert_eq!(cluster.applier(leader).state().len(), 5);
         for node in &cluster.nodes {
             node.log.resume();
         }
-        cluster.agree(45).await;
+        cluster.wait_converged(45).await;
         assert_eq!(cluster.group(leader).state().term, term);
         cluster.stop().await;
     });
@@ -287,7 +290,7 @@ fn heartbeats_pass_stuffed_entries_and_a_stalled_disk() {
 
 /// All timers are due then, of followers and leader alike, and nothing was heard.
 #[test]
-fn a_core_that_stood_still_elects_nobody() {
+fn a_stalled_core_triggers_no_election() {
     run_test(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader().await;
@@ -296,7 +299,7 @@ fn a_core_that_stood_still_elects_nobody() {
             std::thread::sleep(Duration::from_millis(1500));
             rt::sleep(Duration::from_millis(300)).await;
             cluster.propose(leader, payloads(1, 10)).await;
-            cluster.agree(count).await;
+            cluster.wait_converged(count).await;
         }
         for id in 1..=3 {
             assert_eq!(cluster.group(id).state().term, term);
@@ -307,20 +310,20 @@ fn a_core_that_stood_still_elects_nobody() {
 
 /// Passes bytes between a leader and one follower, and breaks the connections that it is told to.
 struct Proxy {
-    passed_bytes: Cell<u64>,
+    forwarded_bytes: Cell<u64>,
     /// Connections that carried more than this are broken, once.
     break_at_bytes: Cell<u64>,
     broken: Cell<u64>,
 }
 
 impl Proxy {
-    async fn pass(self: Rc<Self>, from: Stream, to: Stream) {
-        let mut passed = 0;
+    async fn forward(self: Rc<Self>, from: Stream, to: Stream) {
+        let mut forwarded = 0;
         while let (Ok(count @ 1..), mut bytes) = from.receive(vec![0; 64 * 1024]).await {
-            passed += count as u64;
-            self.passed_bytes
-                .set(self.passed_bytes.get() + count as u64);
-            if passed > self.break_at_bytes.get() {
+            forwarded += count as u64;
+            self.forwarded_bytes
+                .set(self.forwarded_bytes.get() + count as u64);
+            if forwarded > self.break_at_bytes.get() {
                 self.break_at_bytes.set(u64::MAX);
                 self.broken.set(self.broken.get() + 1);
                 break;
@@ -337,7 +340,7 @@ impl Proxy {
     fn listen_at(port: u16, break_at_bytes: u64, to_port: u16) -> Rc<Self> {
         let listener = Listener::bind(([127, 0, 0, 1], port).into()).expect("the port is free");
         let proxy = Rc::new(Proxy {
-            passed_bytes: Cell::new(0),
+            forwarded_bytes: Cell::new(0),
             break_at_bytes: Cell::new(break_at_bytes),
             broken: Cell::new(0),
         });
@@ -347,8 +350,8 @@ impl Proxy {
             while let Ok(one) = listener.accept().await {
                 match Stream::connect(to).await {
                     Ok(other) => {
-                        rt::spawn(accepting.clone().pass(one.clone(), other.clone()));
-                        rt::spawn(accepting.clone().pass(other, one));
+                        rt::spawn(accepting.clone().forward(one.clone(), other.clone()));
+                        rt::spawn(accepting.clone().forward(other, one));
                     }
                     Err(_) => one.shutdown(),
                 }
@@ -359,12 +362,12 @@ impl Proxy {
 }
 
 #[test]
-fn a_checkpoint_goes_on_where_its_connection_broke() {
+fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
     run_test(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.leader().await;
-        let away = 1 + leader % 3;
-        cluster.halt(away).await;
+        let lagging = 1 + leader % 3;
+        cluster.halt(lagging).await;
         // 12 MB in chunks of 100 kB: three times the window.
         cluster.propose(leader, payloads(120, 100_000)).await;
         let checkpoint = cluster.group(leader).checkpoint().await;
@@ -373,27 +376,27 @@ fn a_checkpoint_goes_on_where_its_connection_broke() {
         until(|| (purged() == Some(index)).then_some(())).await;
 
         // The node comes back at another port; at its known one there is a proxy.
-        let known = cluster.members[away as usize - 1].address.clone();
+        let known = cluster.members[lagging as usize - 1].address.clone();
         let (_, known_port) = known.split_once('@').expect("a port");
         let known_port: u16 = known_port.parse().expect("a port");
-        let away_at = away as usize - 1;
-        cluster.members[away_at].address = format!("127.0.0.1:{away}@0");
-        cluster.run(away).await;
-        let real_port = cluster.transport(away).peer_port();
+        let away_at = lagging as usize - 1;
+        cluster.members[away_at].address = format!("127.0.0.1:{lagging}@0");
+        cluster.run(lagging).await;
+        let real_port = cluster.transport(lagging).peer_port();
         let proxy = Proxy::listen_at(known_port, 8_000_000, real_port);
-        cluster.agree(120).await;
+        cluster.wait_converged(120).await;
 
         assert_eq!(proxy.broken.get(), 1);
-        let (sent, received) = (cluster.counters(leader), cluster.counters(away));
+        let (sent, received) = (cluster.counters(leader), cluster.counters(lagging));
         assert_eq!(
             received.checkpoint_bytes_received, 12_000_000,
             "each chunk once"
         );
         assert!(sent.checkpoint_chunks_resumed >= 30, "{sent:?}");
         assert!(sent.checkpoint_bytes_sent < 20_000_000, "{sent:?}");
-        assert_eq!(cluster.group(away).state().checkpoint_index, Some(index));
+        assert_eq!(cluster.group(lagging).state().checkpoint_index, Some(index));
         cluster.propose(leader, payloads(3, 10)).await;
-        cluster.agree(123).await;
+        cluster.wait_converged(123).await;
         cluster.stop().await;
     });
 }

@@ -12,20 +12,20 @@ use super::storage_contract::id;
 use crate::raft::machine::Machine;
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::Place::{self, First, Last, Next, Whole};
+use crate::raft::types::PayloadPart::{self, First, Last, Next, Unsplit};
 use crate::raft::types::{Entry, Proposal};
 
 fn open(applier: &Rc<TestApplier>) -> Machine {
     Machine::open(applier.clone(), Proposals::new(applier.clone())).unwrap()
 }
 
-async fn apply(machine: &mut Machine, start: u64, parts: &[(Place, &'static str)]) {
-    let entries = parts.iter().zip(start..).map(|(&(place, text), index)| {
+async fn apply(machine: &mut Machine, start: u64, parts: &[(PayloadPart, &'static str)]) {
+    let entries = parts.iter().zip(start..).map(|(&(kind, text), index)| {
         let (payload, sync) = (Bytes::from(text), true);
         let payload = EntryPayload::Normal(Proposal {
             payload,
             sync,
-            place,
+            part: kind,
         });
         let log_id = id(1, index);
         Ok((Entry { log_id, payload }, None))
@@ -52,7 +52,7 @@ fn parts_without_their_last_one_are_discarded() {
         let applier = TestApplier::new();
         let parts = [
             (First, "x"),
-            (Whole, "a"),
+            (Unsplit, "a"),
             (First, "y"),
             (First, "b"),
             (Last, "c"),
@@ -67,7 +67,7 @@ fn a_forced_snapshot_between_parts_ends_before_the_first() {
     Glommio::run(async {
         let applier = TestApplier::new();
         let mut machine = open(&applier);
-        apply(&mut machine, 0, &[(Whole, "a"), (First, "b")]).await;
+        apply(&mut machine, 0, &[(Unsplit, "a"), (First, "b")]).await;
         let mut builder = machine.try_create_snapshot_builder(true).await.unwrap();
         let snapshot = builder.build_snapshot().await.unwrap();
         assert_eq!(snapshot.meta.last_log_id, Some(id(1, 0)));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::future::{join, select};
 use openraft::AsyncRuntime;
 
-use super::lan::Way;
+use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, until};
 use crate::error::Unavailable;
 use crate::raft::runtime::Glommio;
@@ -18,7 +18,7 @@ fn voters(node: &Node) -> Vec<u64> {
     voters.map(|state| state.member.id).collect()
 }
 
-fn all(node: &Node) -> Vec<u64> {
+fn member_ids(node: &Node) -> Vec<u64> {
     let members = node.group.state().members;
     members.iter().map(|state| state.member.id).collect()
 }
@@ -33,29 +33,29 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
         let first = cluster.node(1);
         for id in [2, 3] {
             first.group.add_learner(member(id)).await.expect("added");
-            assert_eq!(all(first).len() as u64, id);
+            assert_eq!(member_ids(first).len() as u64, id);
             assert!(!voters(first).contains(&id));
             first.group.promote(id).await.expect("promoted");
             first.group.promote(id).await.expect("once is enough");
         }
         assert_eq!(voters(first), [1, 2, 3]);
         propose(first, 20..30).await;
-        cluster.agree(&payloads(0..30)).await;
+        cluster.wait_converged(&payloads(0..30)).await;
         until(|| (cluster.node(3).group.state().role == Role::Follower).then_some(())).await;
 
         // The others can go on without the first.
-        cluster.lan.cut(1);
+        cluster.lan.isolate(1);
         let next = cluster.leader(|id| id != 1).await;
         propose(next, 30..35).await;
         cluster.lan.heal(1);
-        cluster.agree(&payloads(0..35)).await;
+        cluster.wait_converged(&payloads(0..35)).await;
 
         let leader = cluster.leader(|id| id == next.id).await;
         for other in cluster.others(leader.id) {
             leader.group.remove(other.id).await.expect("removed");
         }
         assert_eq!(
-            (voters(leader), all(leader)),
+            (voters(leader), member_ids(leader)),
             (vec![leader.id], vec![leader.id])
         );
         assert!(leader.group.has_quorum());
@@ -67,7 +67,7 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
 }
 
 #[test]
-fn alone_there_is_no_clock_and_with_others_there_is() {
+fn heartbeats_are_sent_only_while_there_are_other_members() {
     Glommio::run(async {
         let mut cluster = Cluster::of(1).await;
         cluster.leader(|_| true).await;
@@ -90,7 +90,7 @@ fn alone_there_is_no_clock_and_with_others_there_is() {
 }
 
 #[test]
-fn one_node_initializes_and_the_others_hear_of_it() {
+fn initialize_on_one_node_bootstraps_the_others() {
     Glommio::run(async {
         let mut cluster = Cluster::of(0).await;
         for id in 1..=3 {
@@ -98,21 +98,21 @@ fn one_node_initializes_and_the_others_hear_of_it() {
         }
         Glommio::sleep(LEASE * 2).await;
         assert!(cluster.nodes.iter().all(|node| !node.group.is_leader()));
-        let founders: Vec<Member> = (1..=3).map(member).collect();
-        let stranger = cluster.node(1).group.initialize(&founders[1..]).await;
-        assert!(matches!(stranger, Err(ChangeError::Invalid(_))));
-        let founded = cluster.node(2).group.initialize(&founders).await;
-        founded.expect("it is new");
+        let initial: Vec<Member> = (1..=3).map(member).collect();
+        let without_self = cluster.node(1).group.initialize(&initial[1..]).await;
+        assert!(matches!(without_self, Err(ChangeError::Invalid(_))));
+        let initialized = cluster.node(2).group.initialize(&initial).await;
+        initialized.expect("it is new");
         propose(cluster.leader(|_| true).await, 0..5).await;
-        cluster.agree(&payloads(0..5)).await;
-        let again = cluster.node(1).group.initialize(&founders).await;
+        cluster.wait_converged(&payloads(0..5)).await;
+        let again = cluster.node(1).group.initialize(&initial).await;
         assert!(matches!(again, Err(ChangeError::Invalid(_))));
         cluster.stop().await;
     });
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
+fn invalid_membership_changes_are_rejected_without_effect() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
@@ -126,7 +126,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
             group.remove(9).await,
             group.add_learner(Member::new(9, member(me).address)).await,
             group.add_learner(Member::new(me, "elsewhere")).await,
-            group.replace(member(9)).await,
+            group.update_member(member(9)).await,
             group.transfer(Some(9)).await.map(|_| ()),
             group.transfer(Some(me)).await.map(|_| ()),
         ];
@@ -142,12 +142,12 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
             .expect("it is a member");
         assert_eq!(group.state().last_index, before);
 
-        let elsewhere = Unavailable::NotLeader {
+        let not_leader = Unavailable::NotLeader {
             leader: me,
             address: member(me).address,
         };
         let follower = other.group.promote(me).await;
-        assert_eq!(follower, Err(elsewhere.into()));
+        assert_eq!(follower, Err(not_leader.into()));
         cluster.stop().await;
     });
 }
@@ -180,18 +180,18 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
         cluster.add_waiting(4).await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..200).await;
-        cluster.lan.cut(4);
+        cluster.lan.isolate(4);
         leader.group.add_learner(member(4)).await.expect("added");
-        let began = Instant::now();
+        let started = Instant::now();
         let early = leader.group.promote_within(4, LEASE).await;
-        let Err(ChangeError::Late(why)) = early else {
+        let Err(ChangeError::Timeout(reason)) = early else {
             panic!("{early:?}");
         };
         assert!(
-            why.contains("node 4 has not caught up: it has nothing"),
-            "{why}"
+            reason.contains("node 4 has not caught up: it has nothing"),
+            "{reason}"
         );
-        assert!(began.elapsed() >= LEASE);
+        assert!(started.elapsed() >= LEASE);
         assert_eq!(voters(leader), [1, 2, 3]);
 
         cluster.lan.heal(4);
@@ -205,28 +205,28 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
 }
 
 #[test]
-fn the_leader_hands_over_before_it_loses_its_vote() {
+fn removing_the_leader_transfers_leadership_first() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..10).await;
-        let handed = old.group.remove(old.id).await;
-        let Err(ChangeError::Unavailable(Unavailable::NotLeader { leader, address })) = handed
+        let result = old.group.remove(old.id).await;
+        let Err(ChangeError::Unavailable(Unavailable::NotLeader { leader, address })) = result
         else {
-            panic!("{handed:?}");
+            panic!("{result:?}");
         };
         assert_ne!(leader, old.id);
         assert_eq!(address, member(leader).address);
         let new = cluster.leader(|id| id == leader).await;
         // The others have the change long before it does.
         let delay = LEASE / 8;
-        let slow = Way {
+        let slow = LinkFaults {
             delay,
-            ..Way::default()
+            ..LinkFaults::default()
         };
         cluster.lan.set(new.id, old.id, slow);
         new.group.remove(old.id).await.expect("removed");
-        assert!(!all(new).contains(&old.id));
+        assert!(!member_ids(new).contains(&old.id));
         propose(new, 10..20).await;
         // It has heard that it has no vote, and does not stand for election.
         assert_eq!(old.group.state().role, Role::Learner);
@@ -239,30 +239,32 @@ fn the_leader_hands_over_before_it_loses_its_vote() {
 }
 
 #[test]
-fn a_node_removed_while_away_disturbs_nobody_when_it_comes_back() {
+fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..10).await;
-        let gone = cluster.others(leader.id)[0];
-        cluster.lan.cut(gone.id);
-        leader.group.remove(gone.id).await.expect("removed");
+        let removed = cluster.others(leader.id)[0];
+        cluster.lan.isolate(removed.id);
+        leader.group.remove(removed.id).await.expect("removed");
         propose(leader, 10..20).await;
         let term = leader.group.state().term;
         Glommio::sleep(LEASE * 3).await;
-        cluster.lan.heal(gone.id);
+        cluster.lan.heal(removed.id);
         // It believes that it is a voter, and asks.
-        let asked = cluster.lan.served("pre-vote");
-        until(|| (cluster.lan.served("pre-vote") > asked + 2).then_some(())).await;
+        let pre_votes = cluster.lan.served("pre-vote");
+        until(|| (cluster.lan.served("pre-vote") > pre_votes + 2).then_some(())).await;
         propose(leader, 20..30).await;
         assert!(leader.group.is_leader());
         assert_eq!(leader.group.state().term, term);
 
         // Nor where its former peers look for a leader themselves.
         leader.group.transfer(None).await.expect("handed over");
-        let next = cluster.leader(|id| id != leader.id && id != gone.id).await;
+        let next = cluster
+            .leader(|id| id != leader.id && id != removed.id)
+            .await;
         propose(next, 30..40).await;
-        assert!(!gone.group.is_leader());
+        assert!(!removed.group.is_leader());
         cluster.stop().await;
     });
 }
@@ -277,9 +279,9 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
         cluster.lan.set(
             old.id,
             far.id,
-            Way {
+            LinkFaults {
                 delay,
-                ..Way::default()
+                ..LinkFaults::default()
             },
         );
         propose(old, 0..50).await;
@@ -293,15 +295,15 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
         assert!(seen.expect("the group runs").term > known.term);
         assert_eq!(near.group.leader(), Some(member(near.id)));
         propose(near, 50..60).await;
-        cluster.agree(&payloads(0..60)).await;
+        cluster.wait_converged(&payloads(0..60)).await;
 
         // To a named one, while writes come in: each is either refused or comes out.
         let delay = LEASE / 40;
-        let behind = Way {
+        let slow = LinkFaults {
             delay,
-            ..Way::default()
+            ..LinkFaults::default()
         };
-        cluster.lan.set(near.id, old.id, behind);
+        cluster.lan.set(near.id, old.id, slow);
         let mut refused = 0;
         let pushing = async {
             for tag in 100..400 {
@@ -310,18 +312,22 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
                 Glommio::sleep(Duration::from_micros(500)).await;
             }
         };
-        let handing = async {
+        let transferring = async {
             Glommio::sleep(delay * 4).await;
             near.group.transfer(Some(old.id)).await
         };
-        let (_, new) = join(pushing, handing).await;
+        let (_, new) = join(pushing, transferring).await;
         assert_eq!(new.expect("handed over").id, old.id);
         assert!(refused < 300);
-        let fates = || (100..400).filter(|tag| near.fate(*tag).is_some()).count() as u64;
-        until(|| (fates() == 300 - refused).then_some(())).await;
+        let finished = || {
+            (100..400)
+                .filter(|tag| near.final_event(*tag).is_some())
+                .count() as u64
+        };
+        until(|| (finished() == 300 - refused).then_some(())).await;
         let uncertain = |tag: &u64| {
-            let fate = near.fate(*tag);
-            matches!(fate, Some(super::Event::Failed(_, Unavailable::Uncertain)))
+            let event = near.final_event(*tag);
+            matches!(event, Some(super::Event::Failed(_, Unavailable::Uncertain)))
         };
         assert_eq!((100..400).filter(uncertain).count(), 0);
         cluster.stop().await;
@@ -330,17 +336,17 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
 
 /// Who has just started votes for nobody for a while, not for itself either.
 #[test]
-fn a_successor_that_may_not_vote_yet_holds_nobody_up() {
+fn a_transfer_waits_until_a_successor_may_vote() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         let others = cluster.others(old.id);
         others.iter().for_each(|other| other.group.may_vote(false));
-        let free_again = async {
+        let allow_votes = async {
             Glommio::sleep(LEASE).await;
             others.iter().for_each(|other| other.group.may_vote(true));
         };
-        let (new, ()) = join(old.group.transfer(None), free_again).await;
+        let (new, ()) = join(old.group.transfer(None), allow_votes).await;
         assert_ne!(new.expect("handed over").id, old.id);
         cluster.stop().await;
     });
@@ -351,17 +357,23 @@ fn a_transfer_to_an_unreachable_voter_leaves_the_leader_leading() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
-        let away = cluster.others(leader.id)[0];
-        cluster.lan.cut(away.id);
+        let isolated = cluster.others(leader.id)[0];
+        cluster.lan.isolate(isolated.id);
         Glommio::sleep(LEASE * 2).await;
-        let refused = leader.group.transfer(Some(away.id)).await;
-        assert!(matches!(refused, Err(ChangeError::Late(_))), "{refused:?}");
+        let refused = leader.group.transfer(Some(isolated.id)).await;
+        assert!(
+            matches!(refused, Err(ChangeError::Timeout(_))),
+            "{refused:?}"
+        );
         propose(leader, 0..5).await;
         // With it away, taking the other's vote would leave a quorum that cannot be reached.
         let other = cluster.others(leader.id)[1];
         let refused = leader.group.demote(other.id).await;
-        assert!(matches!(refused, Err(ChangeError::Late(_))), "{refused:?}");
-        leader.group.demote(away.id).await.expect("demoted");
+        assert!(
+            matches!(refused, Err(ChangeError::Timeout(_))),
+            "{refused:?}"
+        );
+        leader.group.demote(isolated.id).await.expect("demoted");
         propose(leader, 5..10).await;
         cluster.stop().await;
     });
@@ -376,9 +388,13 @@ fn a_member_that_moved_is_reached_at_its_new_address() {
         let moved = cluster.others(leader.id)[0];
         cluster.lan.connect(moved.id, "elsewhere", &moved.group);
         let member = Member::new(moved.id, "elsewhere");
-        leader.group.replace(member.clone()).await.expect("noted");
+        leader
+            .group
+            .update_member(member.clone())
+            .await
+            .expect("noted");
         propose(leader, 5..10).await;
-        cluster.agree(&payloads(0..10)).await;
+        cluster.wait_converged(&payloads(0..10)).await;
         until(|| {
             let states = leader.group.state().members;
             let state = states.into_iter().find(|state| state.member == member)?;
@@ -390,7 +406,7 @@ fn a_member_that_moved_is_reached_at_its_new_address() {
 }
 
 #[test]
-fn a_change_of_votes_that_its_leader_left_half_made_is_completed_by_the_next() {
+fn the_next_leader_completes_an_abandoned_joint_configuration() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         cluster.add_waiting(4).await;
@@ -402,17 +418,17 @@ fn a_change_of_votes_that_its_leader_left_half_made_is_completed_by_the_next() {
             cluster.lan.set(
                 old.id,
                 other.id,
-                Way {
+                LinkFaults {
                     delay,
-                    ..Way::default()
+                    ..LinkFaults::default()
                 },
             );
             cluster.lan.set(
                 other.id,
                 old.id,
-                Way {
+                LinkFaults {
                     delay,
-                    ..Way::default()
+                    ..LinkFaults::default()
                 },
             );
         }
@@ -429,7 +445,7 @@ fn a_change_of_votes_that_its_leader_left_half_made_is_completed_by_the_next() {
                     .then_some(())
             })
             .await;
-            cluster.lan.cut(old.id);
+            cluster.lan.isolate(old.id);
         };
         let completed = async {
             cut.await;
@@ -443,7 +459,7 @@ fn a_change_of_votes_that_its_leader_left_half_made_is_completed_by_the_next() {
         let unknown = Err(ChangeError::Unavailable(Unavailable::Uncertain));
         assert!(changed.is_ok() || changed == unknown, "{changed:?}");
         propose(next, 5..10).await;
-        cluster.agree(&payloads(0..10)).await;
+        cluster.wait_converged(&payloads(0..10)).await;
         cluster.stop().await;
     });
 }
@@ -455,24 +471,24 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
         cluster.add_waiting(4).await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..5).await;
-        cluster.lan.cut(old.id);
+        cluster.lan.isolate(old.id);
         // The first attempt is abandoned, as after its timeout.
-        let appended = until(|| all(old).contains(&4).then_some(()));
+        let appended = until(|| member_ids(old).contains(&4).then_some(()));
         select(pin!(old.group.add_learner(member(4))), pin!(appended)).await;
         let group = &old.group;
-        let (added, replaced) = (group.add_learner(member(4)), group.replace(member(4)));
+        let (added, replaced) = (group.add_learner(member(4)), group.update_member(member(4)));
         let uncertain = Err(ChangeError::Unavailable(Unavailable::Uncertain));
         assert_eq!(added.await, uncertain);
         assert!(replaced.await.is_err() && group.demote(4).await.is_err());
 
         let next = cluster.leader(|id| id != old.id).await;
-        assert_eq!(all(next), [1, 2, 3]);
+        assert_eq!(member_ids(next), [1, 2, 3]);
         cluster.lan.heal(old.id);
         propose(next, 5..10).await;
         for _ in 0..2 {
             next.group.add_learner(member(4)).await.expect("added");
         }
-        cluster.agree(&payloads(0..10)).await;
+        cluster.wait_converged(&payloads(0..10)).await;
         cluster.stop().await;
     });
 }
@@ -488,13 +504,13 @@ fn a_wiped_member_is_superseded_unless_it_is_leaving() {
         assert!(group.supersede(4, at(5, 9)).await.is_err());
         let before = group.last_index();
         group.supersede(4, at(5, 4)).await.expect("superseded");
-        until(|| (all(leader) == [1, 2, 3, 5]).then_some(())).await;
+        until(|| (member_ids(leader) == [1, 2, 3, 5]).then_some(())).await;
         assert_eq!(group.last_index(), before + 1, "in one entry");
 
         group.split(&[5], 8192, None).await.expect("split");
         let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());
         assert_eq!(group.supersede(5, at(6, 4)).await, Err(leaving));
-        assert_eq!(all(leader), [1, 2, 3, 5]);
+        assert_eq!(member_ids(leader), [1, 2, 3, 5]);
         cluster.stop().await;
     });
 }

@@ -21,7 +21,7 @@ pub struct MemoryLog {
     /// What every write fails with from now on.
     failure: RefCell<Option<String>>,
     /// Panics in the next write: what a bug in openraft's core would look like.
-    pub trapped: Cell<bool>,
+    pub panics_on_append: Cell<bool>,
     /// Completions held back while the disk "stalls".
     stalled: RefCell<Option<Vec<Done>>>,
     /// The durable index while it stalls.
@@ -33,9 +33,9 @@ impl MemoryLog {
         Rc::new(Self::default())
     }
 
-    /// Makes every write from now on fail with `why`.
-    pub fn poison(&self, why: &str) {
-        *self.failure.borrow_mut() = Some(why.to_string());
+    /// Makes every write from now on fail with `reason`.
+    pub fn poison(&self, reason: &str) {
+        *self.failure.borrow_mut() = Some(reason.to_string());
     }
 
     /// Holds completions back until [`resume`](Self::resume).
@@ -66,14 +66,14 @@ impl MemoryLog {
     fn check(&self) -> io::Result<()> {
         match &*self.failure.borrow() {
             None => Ok(()),
-            Some(why) => Err(io::Error::other(why.clone())),
+            Some(reason) => Err(io::Error::other(reason.clone())),
         }
     }
 }
 
 impl Log for MemoryLog {
     fn append(&self, appended: Vec<Record>, done: Done) {
-        assert!(!self.trapped.get(), "booby trap");
+        assert!(!self.panics_on_append.get(), "booby trap");
         if let Err(error) = self.check() {
             return done(Err(error));
         }
@@ -129,10 +129,10 @@ impl Log for MemoryLog {
     ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>> {
         let records = self.records.borrow();
         let first = records.front().map_or(0, |record| record.position.index);
-        let begin = range.start.saturating_sub(first) as usize;
+        let start = range.start.saturating_sub(first) as usize;
         let mut bytes = 0;
         let mut read = Vec::new();
-        for record in records.iter().skip(begin) {
+        for record in records.iter().skip(start) {
             bytes += record.payload.len();
             let index = record.position.index;
             if index >= range.end || (bytes > bytes_max && !read.is_empty()) {
@@ -169,7 +169,7 @@ impl Log for MemoryLog {
         async { synced.await.map_err(io::Error::other)? }.boxed_local()
     }
 
-    fn loss_kept(&self) -> io::Result<()> {
+    fn acknowledge_loss(&self) -> io::Result<()> {
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl Log for MemoryLog {
         records.iter().map(|record| record.payload.len()).sum()
     }
 
-    fn keep_recent(&self, _: usize) {}
+    fn set_cache_limit(&self, _: usize) {}
 }
 
 /// Keeps a vote in memory.

@@ -13,20 +13,20 @@ use bytes::Bytes;
 use futures::FutureExt;
 use openraft::AsyncRuntime;
 
-use super::lan::Way;
+use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, member, until};
 use super::{Event, TestApplier};
 use crate::error::Unavailable;
 use crate::raft::runtime::Glommio;
 
 /// Founders, and nodes that come and go as members.
-const FOUNDERS: u64 = 3;
+const INITIAL_VOTERS: u64 = 3;
 const NODES: u64 = 5;
 const STEPS: u64 = 60;
 
 struct Nemesis {
     cluster: Cluster,
-    dice: Cell<u64>,
+    rng: Cell<u64>,
     /// What the appliers of former lives were told.
     past: Vec<Rc<TestApplier>>,
     /// A node that has lost entries and has not caught up yet.
@@ -37,13 +37,13 @@ struct Nemesis {
 
 impl Nemesis {
     async fn start(seed: u64) -> Self {
-        let mut cluster = Cluster::of(FOUNDERS).await;
-        for id in FOUNDERS + 1..=NODES {
+        let mut cluster = Cluster::of(INITIAL_VOTERS).await;
+        for id in INITIAL_VOTERS + 1..=NODES {
             cluster.add_waiting(id).await;
         }
         Nemesis {
             cluster,
-            dice: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
+            rng: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
             past: Vec::new(),
             lossy: None,
             tag_next: 0,
@@ -52,12 +52,12 @@ impl Nemesis {
     }
 
     fn below(&self, bound: u64) -> u64 {
-        let mut dice = self.dice.get();
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        self.dice.set(dice);
-        (dice >> 16) % bound
+        let mut state = self.rng.get();
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        self.rng.set(state);
+        (state >> 16) % bound
     }
 
     fn any(&self) -> u64 {
@@ -67,8 +67,8 @@ impl Nemesis {
     async fn step(&mut self) {
         let id = self.any();
         match self.below(14) {
-            0 => self.cluster.lan.cut(id),
-            1 => self.cluster.lan.cut_way(id, self.any()),
+            0 => self.cluster.lan.isolate(id),
+            1 => self.cluster.lan.cut_link(id, self.any()),
             2..=4 => self.cluster.lan.heal_all(),
             5 => self.make_lossy(),
             6 => self.restart(id, None).await,
@@ -89,12 +89,12 @@ impl Nemesis {
     fn make_lossy(&self) {
         for from in 1..=NODES {
             let delay = Duration::from_millis(self.below(8));
-            let way = Way {
+            let faults = LinkFaults {
                 delay,
                 loss_percent: 5,
-                ..Way::default()
+                ..LinkFaults::default()
             };
-            self.cluster.lan.set(from, self.any(), way);
+            self.cluster.lan.set(from, self.any(), faults);
         }
     }
 
@@ -137,8 +137,8 @@ impl Nemesis {
         }
         let may_vote = self.lossy != Some(id);
         let adjust = |options: &mut crate::raft::GroupOptions| {
-            if id > FOUNDERS {
-                options.first_voters.clear();
+            if id > INITIAL_VOTERS {
+                options.initial_voters.clear();
             }
             options.may_vote = may_vote;
         };
@@ -169,7 +169,7 @@ impl Nemesis {
             return;
         };
         let node = self.cluster.node(lossy);
-        if node.group.may_answer_votes() {
+        if node.group.is_voting() {
             self.lossy = None;
             return;
         }
@@ -198,22 +198,22 @@ impl Nemesis {
     }
 
     /// What each proposal came to, by tag, over all lives of all nodes.
-    fn fates(&self) -> HashMap<u64, Event> {
-        let mut fates = HashMap::new();
+    fn outcomes(&self) -> HashMap<u64, Event> {
+        let mut outcomes = HashMap::new();
         let now = self.cluster.nodes.iter().map(|node| &node.applier);
         for event in now.chain(&self.past).flat_map(|applier| applier.events()) {
             let tag = match &event {
                 Event::Applied(_, Some(tag), _) | Event::Failed(tag, _) => *tag,
                 _ => continue,
             };
-            let before = fates.insert(tag, event);
+            let before = outcomes.insert(tag, event);
             assert_eq!(before, None, "proposal {tag} has ended twice");
         }
-        fates
+        outcomes
     }
 
     /// Heals everything, and returns what the leader's state is once all members have it.
-    async fn settle(&mut self) -> Vec<Bytes> {
+    async fn converge(&mut self) -> Vec<Bytes> {
         self.cluster.lan.heal_all();
         let deadline = Instant::now() + Duration::from_secs(20);
         while self.lossy.is_some() {
@@ -233,7 +233,7 @@ impl Nemesis {
             if outcome.is_ok() {
                 break Bytes::from(format!("entry {tag}"));
             }
-            if leader.fate(tag).is_none() {
+            if leader.final_event(tag).is_none() {
                 self.refused.push(tag);
             }
             assert!(Instant::now() < deadline, "nothing is taken: {outcome:?}");
@@ -251,17 +251,17 @@ impl Nemesis {
     }
 
     async fn check(mut self, seed: u64) {
-        let state = self.settle().await;
+        let state = self.converge().await;
         let mut times: HashMap<&Bytes, u64> = HashMap::new();
         for payload in &state {
             *times.entry(payload).or_default() += 1;
         }
-        let fates = self.fates();
+        let outcomes = self.outcomes();
         let mut acknowledged = 0;
         for tag in 0..self.tag_next {
             let payload = Bytes::from(format!("entry {tag}"));
             let times = times.get(&payload).copied().unwrap_or(0);
-            let expected = match fates.get(&tag) {
+            let expected = match outcomes.get(&tag) {
                 _ if self.refused.contains(&tag) => 0..=0,
                 Some(Event::Applied(..)) => {
                     acknowledged += 1;
@@ -271,10 +271,10 @@ impl Nemesis {
                 Some(Event::Failed(..)) => 0..=0,
                 other => panic!("seed {seed}: proposal {tag} has not ended: {other:?}"),
             };
-            let fate = fates.get(&tag);
+            let outcome = outcomes.get(&tag);
             assert!(
                 expected.contains(&times),
-                "seed {seed}: {tag} {times} times: {fate:?}"
+                "seed {seed}: {tag} {times} times: {outcome:?}"
             );
         }
         assert!(acknowledged > 0, "seed {seed}: nothing was acknowledged");
@@ -283,7 +283,7 @@ impl Nemesis {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_and_nothing_refused_happens() {
+fn random_faults_lose_no_acknowledged_write_and_apply_no_rejected_one() {
     let seeds = std::env::var("NEMESIS_SEEDS").unwrap_or_default();
     let bounds = seeds.split_once("..");
     let bound = |text: &str| text.parse::<u64>().expect("a seed");

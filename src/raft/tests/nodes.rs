@@ -26,7 +26,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn fate(&self, tag: u64) -> Option<Event> {
+    pub fn final_event(&self, tag: u64) -> Option<Event> {
         self.applier.events().into_iter().find(|event| match event {
             Event::Applied(_, of, _) => *of == Some(tag),
             Event::Failed(of, _) => *of == tag,
@@ -38,9 +38,9 @@ impl Node {
     pub async fn outcome(&self, tag: u64) -> Result<u64, Unavailable> {
         let payload = Bytes::from(format!("entry {tag}"));
         self.group.propose(tag, payload, true)?;
-        match until(|| self.fate(tag)).await {
+        match until(|| self.final_event(tag)).await {
             Event::Applied(index, ..) => Ok(index),
-            Event::Failed(_, why) => Err(why),
+            Event::Failed(_, reason) => Err(reason),
             Event::Skipped(_) => unreachable!("a proposal is never skipped"),
         }
     }
@@ -108,7 +108,7 @@ impl Cluster {
         let mut cluster = Self::of(0).await;
         for member in members {
             let options = GroupOptions {
-                first_voters: members.to_vec(),
+                initial_voters: members.to_vec(),
                 is_witness: member.is_witness,
                 ..options(member.id, 0)
             };
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     /// Waits until every node's state is `expected`.
-    pub async fn agree(&self, expected: &[Bytes]) {
+    pub async fn wait_converged(&self, expected: &[Bytes]) {
         until(|| {
             let all = self
                 .nodes

@@ -7,13 +7,13 @@ use futures::future::join_all;
 use openraft::{AsyncRuntime, ReadPolicy};
 
 use super::Event;
-use super::lan::Way;
+use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, member, payloads, propose, until};
 use crate::error::Unavailable;
 use crate::raft::runtime::Glommio;
-use crate::raft::{Group, MemberCopy};
+use crate::raft::{Group, MemberProgress};
 
-fn hears_its_leader(group: &Group) -> Option<()> {
+fn has_leader_contact(group: &Group) -> Option<()> {
     let is_recent = group.last_contact_ms()? < LEASE.as_millis() as u64;
     (is_recent && group.has_quorum()).then_some(())
 }
@@ -24,33 +24,33 @@ fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..10).await;
-        cluster.lan.cut(old.id);
+        cluster.lan.isolate(old.id);
         // Taken while the lease lasts: in this log only, and nobody can say yet.
         old.group
             .propose(900, Bytes::from_static(b"lost"), true)
             .expect("it still leads");
         let new = cluster.leader(|id| id != old.id).await;
         propose(new, 10..20).await;
-        assert_eq!(old.fate(900), None);
+        assert_eq!(old.final_event(900), None);
         // Once its lease has run out it takes nothing more, and says so at once.
         until(|| (!old.group.has_quorum()).then_some(())).await;
         assert_eq!(old.outcome(901).await, Err(Unavailable::NoLeader));
 
         cluster.lan.heal(old.id);
-        cluster.agree(&payloads(0..20)).await;
+        cluster.wait_converged(&payloads(0..20)).await;
         let unknown = Event::Failed(900, Unavailable::Uncertain);
-        assert_eq!(until(|| old.fate(900)).await, unknown);
-        let elsewhere = Unavailable::NotLeader {
+        assert_eq!(until(|| old.final_event(900)).await, unknown);
+        let not_leader = Unavailable::NotLeader {
             leader: new.id,
             address: member(new.id).address,
         };
-        assert_eq!(old.outcome(902).await, Err(elsewhere));
+        assert_eq!(old.outcome(902).await, Err(not_leader));
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_proposal_of_a_deposed_leader_that_the_next_one_commits_has_happened() {
+fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
@@ -59,49 +59,49 @@ fn a_proposal_of_a_deposed_leader_that_the_next_one_commits_has_happened() {
         // hear that they have.
         let others = cluster.others(old.id);
         for other in &others {
-            cluster.lan.cut_way(other.id, old.id);
+            cluster.lan.cut_link(other.id, old.id);
         }
         let length = old.log.records().len();
         old.group
             .propose(900, payloads(10..11).remove(0), true)
             .expect("it still leads");
-        let taken = || others.iter().any(|node| node.log.records().len() > length);
-        until(|| taken().then_some(())).await;
-        cluster.lan.cut(old.id);
-        assert_eq!(old.fate(900), None);
+        let replicated = || others.iter().any(|node| node.log.records().len() > length);
+        until(|| replicated().then_some(())).await;
+        cluster.lan.isolate(old.id);
+        assert_eq!(old.final_event(900), None);
         let new = cluster.leader(|id| id != old.id).await;
         propose(new, 11..20).await;
-        assert_eq!(old.fate(900), None, "it may have happened or not");
+        assert_eq!(old.final_event(900), None, "it may have happened or not");
 
         cluster.lan.heal(old.id);
-        cluster.agree(&payloads(0..20)).await;
-        let fate = until(|| old.fate(900)).await;
-        assert!(matches!(fate, Event::Applied(..)), "{fate:?}");
+        cluster.wait_converged(&payloads(0..20)).await;
+        let event = until(|| old.final_event(900)).await;
+        assert!(matches!(event, Event::Applied(..)), "{event:?}");
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_leader_without_its_quorum_knows_it_and_reads_nothing() {
+fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..10).await;
         assert_eq!(old.group.last_contact_ms(), Some(0));
         let other = cluster.others(old.id)[0];
-        until(|| hears_its_leader(&other.group)).await;
-        // A quorum has answered something that was sent after `began`.
-        let began = Instant::now();
-        let is_renewed = |copy: &MemberCopy| copy.answered > Some(began);
-        until(|| old.group.copies()?.into_iter().find(is_renewed)).await;
+        until(|| has_leader_contact(&other.group)).await;
+        // A quorum has answered something that was sent after `started`.
+        let started = Instant::now();
+        let is_renewed = |progress: &MemberProgress| progress.last_acked > Some(started);
+        until(|| old.group.progress()?.into_iter().find(is_renewed)).await;
 
-        cluster.lan.cut(old.id);
+        cluster.lan.isolate(old.id);
         // A lease read may still be answered, for as long as nobody else can lead.
         let leased = old.group.read_lease().await;
-        assert!(leased.ok() == old.group.applied_index() || began.elapsed() > LEASE / 2);
+        assert!(leased.ok() == old.group.applied_index() || started.elapsed() > LEASE / 2);
         assert_eq!(old.group.read_index().await, Err(Unavailable::NoLeader));
         until(|| (!old.group.has_quorum()).then_some(())).await;
-        assert!(began.elapsed() >= LEASE);
+        assert!(started.elapsed() >= LEASE);
         assert_eq!(old.group.read_lease().await, Err(Unavailable::NoLeader));
         let new = cluster.leader(|id| id != old.id).await;
         until(|| new.group.has_quorum().then_some(())).await;
@@ -110,20 +110,20 @@ fn a_leader_without_its_quorum_knows_it_and_reads_nothing() {
         assert_eq!(reachable.count(), 1, "itself");
 
         cluster.lan.heal(old.id);
-        until(|| hears_its_leader(&old.group)).await;
+        until(|| has_leader_contact(&old.group)).await;
         assert!(!old.group.is_leader());
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_lease_is_over_before_anybody_else_leads() {
+fn a_lease_expires_before_another_leader_is_elected() {
     Glommio::run(async {
         for _ in 0..5 {
             let cluster = Cluster::start().await;
             let old = cluster.leader(|_| true).await;
             propose(old, 0..3).await;
-            cluster.lan.cut(old.id);
+            cluster.lan.isolate(old.id);
             loop {
                 let elected = cluster
                     .others(old.id)
@@ -148,21 +148,21 @@ fn one_round_to_a_quorum_serves_all_reads_that_wait() {
         let cluster = Cluster::without_timeouts().await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..10).await;
-        cluster.agree(&payloads(0..10)).await;
+        cluster.wait_converged(&payloads(0..10)).await;
         let before = cluster.lan.served("append");
         let reads = (0..500).map(|_| leader.group.raft.get_read_linearizer(ReadPolicy::ReadIndex));
         assert!(join_all(reads).await.iter().all(Result::is_ok));
         let rounds = cluster.lan.served("append") - before;
         assert!((1..=12).contains(&rounds), "{rounds} requests");
-        let told = join_all((0..500).map(|_| leader.group.read_index())).await;
+        let indexes = join_all((0..500).map(|_| leader.group.read_index())).await;
         let acknowledged = leader.group.applied_index();
-        assert!(told.into_iter().all(|index| index.ok() == acknowledged));
+        assert!(indexes.into_iter().all(|index| index.ok() == acknowledged));
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_follower_reads_what_was_acknowledged_before_behind_a_read_index() {
+fn a_follower_sees_acknowledged_writes_after_the_read_index() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
@@ -171,9 +171,9 @@ fn a_follower_reads_what_was_acknowledged_before_behind_a_read_index() {
         cluster.lan.set(
             leader.id,
             follower.id,
-            Way {
+            LinkFaults {
                 delay,
-                ..Way::default()
+                ..LinkFaults::default()
             },
         );
         for tag in 0..20 {
@@ -193,34 +193,34 @@ fn a_follower_reads_what_was_acknowledged_before_behind_a_read_index() {
 }
 
 #[test]
-fn a_leader_that_is_heard_and_hears_nothing_gives_way() {
+fn a_leader_that_can_send_but_not_receive_is_replaced() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..5).await;
         for other in cluster.others(old.id) {
-            cluster.lan.cut_way(other.id, old.id);
+            cluster.lan.cut_link(other.id, old.id);
         }
         let new = cluster.leader(|id| id != old.id).await;
         propose(new, 5..10).await;
         cluster.lan.heal_all();
-        cluster.agree(&payloads(0..10)).await;
+        cluster.wait_converged(&payloads(0..10)).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_bridge_between_two_that_cannot_see_each_other_keeps_a_leader() {
+fn a_partition_between_leader_and_one_follower_causes_no_election() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..5).await;
         let cut_off = cluster.others(leader.id)[0];
-        cluster.lan.part(&[leader.id], &[cut_off.id]);
+        cluster.lan.partition(&[leader.id], &[cut_off.id]);
         let term = leader.group.state().term;
         let mut next = 5;
-        let until_then = Instant::now() + LEASE * 8;
-        while Instant::now() < until_then {
+        let deadline = Instant::now() + LEASE * 8;
+        while Instant::now() < deadline {
             propose(leader, next..next + 1).await;
             next += 1;
             Glommio::sleep(LEASE / 10).await;
@@ -228,13 +228,13 @@ fn a_bridge_between_two_that_cannot_see_each_other_keeps_a_leader() {
         // The bridge hears its leader, and gives the one that does not no pre-vote.
         assert_eq!(leader.group.state().term, term);
         cluster.lan.heal_all();
-        cluster.agree(&payloads(0..next)).await;
+        cluster.wait_converged(&payloads(0..next)).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_lossy_and_slow_network_delays_and_loses_nothing() {
+fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         cluster.leader(|_| true).await;
@@ -245,10 +245,10 @@ fn a_lossy_and_slow_network_delays_and_loses_nothing() {
                 cluster.lan.set(
                     from,
                     to,
-                    Way {
+                    LinkFaults {
                         delay,
                         loss_percent,
-                        ..Way::default()
+                        ..LinkFaults::default()
                     },
                 );
             }

@@ -35,7 +35,7 @@ async fn start(
 }
 
 /// Stops the nodes and waits until nothing holds what their logs were applied to.
-async fn end(lan: Rc<Lan>, nodes: Vec<Node>) {
+async fn stop_and_check_freed(lan: Rc<Lan>, nodes: Vec<Node>) {
     let appliers: Vec<_> = nodes.iter().map(|node| node.applier.clone()).collect();
     let ended = Glommio::spawn(async move {
         for node in &nodes {
@@ -54,21 +54,21 @@ fn disks() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
 }
 
 #[test]
-fn a_group_whose_log_is_gone_is_let_go() {
+fn a_stopped_group_is_freed_after_a_purge() {
     Glommio::run(async {
         let lan = Lan::new();
         let (log, votes) = disks();
         let node = start(&lan, (1, 1), (&log, &votes)).await;
         propose(&node, 0..10).await;
         let meta = node.group.checkpoint().await.expect("a checkpoint");
-        let end_of_it = Some(meta.position.index);
-        until(|| (node.group.state().purged_index == end_of_it).then_some(())).await;
-        end(lan, vec![node]).await;
+        let checkpoint_end = Some(meta.position.index);
+        until(|| (node.group.state().purged_index == checkpoint_end).then_some(())).await;
+        stop_and_check_freed(lan, vec![node]).await;
     });
 }
 
 #[test]
-fn a_group_that_keeps_the_log_for_a_follower_is_let_go() {
+fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
     Glommio::run(async {
         let lan = Lan::new();
         let (first, second) = (disks(), disks());
@@ -85,23 +85,23 @@ fn a_group_that_keeps_the_log_for_a_follower_is_let_go() {
         until(|| purged().is_some().then_some(())).await;
         assert!(purged() < Some(meta.position.index), "{:?}", purged());
         follower.log.resume();
-        end(lan, vec![leader, follower]).await;
+        stop_and_check_freed(lan, vec![leader, follower]).await;
     });
 }
 
 #[test]
-fn a_group_that_is_quiet_after_its_start_is_let_go() {
+fn a_stopped_group_is_freed_while_it_abstains_after_a_restart() {
     Glommio::run(async {
         let lan = Lan::new();
         let (log, votes) = disks();
         let node = start(&lan, (1, 2), (&log, &votes)).await;
-        let stood = node.group.raft.trigger().elect(false).await;
-        stood.expect("it runs");
+        let campaigned = node.group.raft.trigger().elect(false).await;
+        campaigned.expect("it runs");
         until(|| (node.group.state().term > 0).then_some(())).await;
-        end(lan, vec![node]).await;
+        stop_and_check_freed(lan, vec![node]).await;
         let lan = Lan::new();
         let node = start(&lan, (1, 2), (&log, &votes)).await;
-        assert!(!node.group.may_answer_votes(), "it has voted");
-        end(lan, vec![node]).await;
+        assert!(!node.group.is_voting(), "it has voted");
+        stop_and_check_freed(lan, vec![node]).await;
     });
 }

@@ -53,16 +53,16 @@ async fn propose(group: &Group, tags: std::ops::Range<u64>) {
             .propose(tag, payload(tag), true)
             .expect("room in the queue");
     }
-    settle(group).await;
+    drain(group).await;
 }
 
 /// Waits until everything proposed so far has met its end and shows in the group's state.
-async fn settle(group: &Group) {
+async fn drain(group: &Group) {
     if let Ok(blank) = group.raft.write_blank().await {
         let index = Some(blank.log_id.index);
         let wait = group.raft.wait(None);
-        let shown = wait.applied_index_at_least(index, "settle").await;
-        shown.expect("the group runs");
+        let applied = wait.applied_index_at_least(index, "settle").await;
+        applied.expect("the group runs");
     }
 }
 
@@ -131,7 +131,7 @@ fn a_restart_applies_the_log_again_without_tags() {
 }
 
 #[test]
-fn a_checkpoint_purges_the_log_and_a_restart_begins_at_it() {
+fn a_checkpoint_purges_the_log_and_a_restart_resumes_from_it() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -166,7 +166,7 @@ fn a_checkpoint_purges_the_log_and_a_restart_begins_at_it() {
 }
 
 #[test]
-fn a_node_that_is_all_checkpoint_recovers_and_leads() {
+fn a_node_with_a_fully_purged_log_recovers_and_leads() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -191,7 +191,7 @@ fn a_node_that_is_all_checkpoint_recovers_and_leads() {
 }
 
 #[test]
-fn a_log_behind_the_checkpoint_is_refused() {
+fn start_fails_if_the_checkpoint_or_log_is_lost() {
     Glommio::run(async {
         let node = Node::new();
         let applier = TestApplier::new();
@@ -226,7 +226,7 @@ fn a_failed_write_fails_everything_and_nothing_panics() {
         group.propose(4, payload(4), true).expect("room");
         node.log.poison("disk on fire");
         node.log.resume();
-        settle(&group).await;
+        drain(&group).await;
 
         let events = applier.events();
         assert!(events.contains(&Event::Failed(3, Unavailable::Uncertain)));
@@ -234,7 +234,7 @@ fn a_failed_write_fails_everything_and_nothing_panics() {
         assert_eq!(applied_tags(&applier).len(), 3);
         let refused = group.propose(5, payload(5), true);
         assert!(
-            matches!(&refused, Err(Unavailable::Poisoned(why)) if why.contains("disk on fire")),
+            matches!(&refused, Err(Unavailable::Poisoned(reason)) if reason.contains("disk on fire")),
             "{refused:?}"
         );
         assert!(matches!(
@@ -261,8 +261,8 @@ fn a_panic_while_applying_poisons_and_spares_the_executor() {
         let group = node.start(&applier).await;
         propose(&group, 0..3).await;
         assert_eq!(applied_tags(&applier).len(), 1);
-        let why = group.failure().expect("a failure");
-        assert!(why.contains("poison pill"), "{why}");
+        let reason = group.failure().expect("a failure");
+        assert!(reason.contains("poison pill"), "{reason}");
         assert!(group.propose(9, payload(9), true).is_err());
         group.stop().await;
     });
@@ -275,7 +275,7 @@ fn a_panic_in_the_core_poisons_and_spares_the_executor() {
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         propose(&group, 0..2).await;
-        node.log.trapped.set(true);
+        node.log.panics_on_append.set(true);
         propose(&group, 2..3).await;
         let lost = Event::Failed(2, Unavailable::Uncertain);
         assert!(applier.events().contains(&lost));

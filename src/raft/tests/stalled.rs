@@ -46,9 +46,9 @@ async fn stalled(is_witness: bool) -> (Group, Rc<MemoryLog>, impl Future<Output 
         ..heartbeat(1, 1)
     };
     let member = group.clone();
-    let answer = Glommio::spawn(async move { member.answer_append(request).await });
+    let response = Glommio::spawn(async move { member.handle_append(request).await });
     until(|| group.applied_index().filter(|index| *index == 1)).await;
-    let is_success = async { matches!(answer.await, Ok(Ok(AppendEntriesResponse::Success))) };
+    let is_success = async { matches!(response.await, Ok(Ok(AppendEntriesResponse::Success))) };
     (group, log, is_success)
 }
 
@@ -56,25 +56,25 @@ async fn stalled(is_witness: bool) -> (Group, Rc<MemoryLog>, impl Future<Output 
 async fn elect_another(group: &Group) {
     let member = group.clone();
     drop(Glommio::spawn(async move {
-        member.answer_append(heartbeat(2, 2)).await
+        member.handle_append(heartbeat(2, 2)).await
     }));
     until(|| group.reject_if_stuck().err()).await;
-    group.answer_append(heartbeat(2, 2)).await.unwrap_err();
+    group.handle_append(heartbeat(2, 2)).await.unwrap_err();
 }
 
 #[test]
 fn a_new_term_acknowledges_no_pending_append() {
     Glommio::run(async {
         let cases = [false, true].map(async |is_witness| {
-            let (group, log, answer) = stalled(is_witness).await;
-            let mut answer = pin!(answer);
+            let (group, log, response) = stalled(is_witness).await;
+            let mut response = pin!(response);
             elect_another(&group).await;
-            assert!(poll!(&mut answer).is_pending());
+            assert!(poll!(&mut response).is_pending());
             // Clients are routed to the new leader, but it gets no confirmation for its reads.
-            assert_eq!(group.standing().leader, Some(2));
+            assert_eq!(group.status().leader, Some(2));
             assert!(!group.follows(Vote::new_committed(2, 2)));
             log.resume();
-            assert!(answer.await);
+            assert!(response.await);
             until(|| group.follows(Vote::new_committed(2, 2)).then_some(())).await;
             group.stop().await;
         });
@@ -85,10 +85,10 @@ fn a_new_term_acknowledges_no_pending_append() {
 #[test]
 fn a_member_stops_while_its_vote_waits_for_the_disk() {
     Glommio::run(async {
-        let (group, _log, answer) = stalled(false).await;
+        let (group, _log, response) = stalled(false).await;
         elect_another(&group).await;
         group.stop().await;
-        assert!(!answer.await);
+        assert!(!response.await);
         assert_eq!(group.failure(), None);
     });
 }
@@ -96,14 +96,14 @@ fn a_member_stops_while_its_vote_waits_for_the_disk() {
 #[test]
 fn a_checkpoint_of_pending_entries_is_not_acknowledged() {
     Glommio::run(async {
-        let (group, log, _answer) = stalled(false).await;
+        let (group, log, _response) = stalled(false).await;
         let install = || {
             let meta = SnapshotMeta {
                 last_log_id: Some(id(1, 1)),
                 ..SnapshotMeta::default()
             };
             let snapshot = stream::empty().boxed_local();
-            group.answer_install(Vote::new_committed(1, 1), Snapshot { meta, snapshot })
+            group.handle_install(Vote::new_committed(1, 1), Snapshot { meta, snapshot })
         };
         install().await.unwrap_err();
         log.resume();

@@ -19,7 +19,7 @@ use crate::raft::VoteStore;
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::store::LogStore;
-use crate::raft::types::{self, Entry, LeaderId, LogId, Place, Proposal, Vote};
+use crate::raft::types::{self, Entry, LeaderId, LogId, PayloadPart, Proposal, Vote};
 
 pub(in crate::raft) fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)
@@ -29,7 +29,7 @@ pub(in crate::raft) fn entry(term: u64, index: u64) -> Entry {
     let proposal = Proposal {
         payload: Bytes::from(vec![7; 1000]),
         sync: true,
-        place: Place::Whole,
+        part: PayloadPart::Unsplit,
     };
     Entry {
         log_id: id(term, index),
@@ -85,77 +85,80 @@ fn on_both_backends(test: impl AsyncFn(Fixture)) {
 
 #[test]
 fn a_vote_waits_for_earlier_appends() {
-    on_both_backends(async |mut on| {
-        on.store
+    on_both_backends(async |mut fixture| {
+        fixture
+            .store
             .append([entry(1, 20)], IOFlushed::noop())
             .await
             .unwrap();
-        assert_eq!(on.log.synced(), 19);
-        on.store.save_vote(&Vote::new(2, 2)).await.unwrap();
-        assert_eq!(on.log.synced(), 20);
+        assert_eq!(fixture.log.synced(), 19);
+        fixture.store.save_vote(&Vote::new(2, 2)).await.unwrap();
+        assert_eq!(fixture.log.synced(), 20);
     });
 }
 
 #[test]
 fn no_vote_is_saved_after_a_failed_append() {
-    on_both_backends(async |mut on| {
-        on.fails.store(true, Ordering::SeqCst);
-        on.store
+    on_both_backends(async |mut fixture| {
+        fixture.fails.store(true, Ordering::SeqCst);
+        fixture
+            .store
             .append([entry(1, 20)], IOFlushed::noop())
             .await
             .unwrap();
-        on.store.save_vote(&Vote::new(2, 2)).await.unwrap_err();
-        assert_eq!(on.votes.read().await.unwrap(), None);
+        fixture.store.save_vote(&Vote::new(2, 2)).await.unwrap_err();
+        assert_eq!(fixture.votes.read().await.unwrap(), None);
     });
 }
 
 #[test]
 fn an_entry_is_readable_before_it_is_durable() {
-    on_both_backends(async |mut on| {
-        let mut reader = on.store.get_log_reader().await;
-        on.store
+    on_both_backends(async |mut fixture| {
+        let mut reader = fixture.store.get_log_reader().await;
+        fixture
+            .store
             .append([entry(1, 20)], IOFlushed::noop())
             .await
             .unwrap();
         assert_eq!(reader.try_get_log_entries(20..).await.unwrap().len(), 1);
-        assert_eq!(on.log.synced(), 19);
-        on.log.sync().await.unwrap();
+        assert_eq!(fixture.log.synced(), 19);
+        fixture.log.sync().await.unwrap();
     });
 }
 
 #[test]
 fn a_read_returns_every_entry_in_its_range() {
-    on_both_backends(async |mut on| {
-        let entries = on.store.try_get_log_entries(..).await.unwrap();
+    on_both_backends(async |mut fixture| {
+        let entries = fixture.store.try_get_log_entries(..).await.unwrap();
         assert!(entries.iter().map(|entry| entry.log_id.index).eq(0..20));
-        assert_eq!(on.store.entries_stream(..).await.count().await, 20);
+        assert_eq!(fixture.store.entries_stream(..).await.count().await, 20);
     });
 }
 
 #[test]
 fn a_limited_read_returns_an_entry_that_exceeds_the_limit() {
-    on_both_backends(async |on| {
+    on_both_backends(async |fixture| {
         for start in [0, 19] {
-            assert_eq!(on.log.read(start..20, 1).await.unwrap().len(), 1);
+            assert_eq!(fixture.log.read(start..20, 1).await.unwrap().len(), 1);
         }
     });
 }
 
 #[test]
 fn a_limited_read_never_skips_purged_entries() {
-    on_both_backends(async |mut on| {
-        on.store.purge(id(1, 9)).await.unwrap();
-        let entries = on.store.limited_get_log_entries(5, 20).await.unwrap();
+    on_both_backends(async |mut fixture| {
+        fixture.store.purge(id(1, 9)).await.unwrap();
+        let entries = fixture.store.limited_get_log_entries(5, 20).await.unwrap();
         assert!(entries.is_empty());
-        let entries = on.store.limited_get_log_entries(10, 20).await.unwrap();
+        let entries = fixture.store.limited_get_log_entries(10, 20).await.unwrap();
         assert_eq!(entries[0].log_id, id(1, 10));
     });
 }
 
 #[test]
 fn an_entry_from_disk_asks_followers_for_a_sync() {
-    on_both_backends(async |mut on| {
-        let entries = on.store.limited_get_log_entries(0, 5).await.unwrap();
+    on_both_backends(async |mut fixture| {
+        let entries = fixture.store.limited_get_log_entries(0, 5).await.unwrap();
         let flags = entries.into_iter().map(|entry| types::record(entry).sync);
         assert_eq!(flags.collect::<Vec<_>>(), [true; 5]);
     });
@@ -163,13 +166,13 @@ fn an_entry_from_disk_asks_followers_for_a_sync() {
 
 #[test]
 fn a_read_that_overlaps_a_truncation_sees_one_log() {
-    on_both_backends(async |mut on| {
-        let mut reader = on.store.get_log_reader().await;
+    on_both_backends(async |mut fixture| {
+        let mut reader = fixture.store.get_log_reader().await;
         let mut read = pin!(futures::future::maybe_done(reader.try_get_log_entries(..)));
         let _ = poll!(&mut read);
-        on.store.truncate_after(None).await.unwrap();
+        fixture.store.truncate_after(None).await.unwrap();
         let entries = (0..20).map(|index| entry(2, index));
-        on.store.blocking_append(entries).await.unwrap();
+        fixture.store.blocking_append(entries).await.unwrap();
         read.as_mut().await;
         let entries = read.take_output().unwrap().unwrap();
         let terms: Vec<u64> = entries
@@ -206,9 +209,9 @@ fn readers_see_a_vote_once_it_is_saved() {
 
 #[test]
 fn a_hole_is_an_error_to_the_state_machine() {
-    on_both_backends(async |mut on| {
-        on.store.purge(id(1, 5)).await.unwrap();
-        let mut stream = pin!(on.store.entries_stream(3..10).await);
+    on_both_backends(async |mut fixture| {
+        fixture.store.purge(id(1, 5)).await.unwrap();
+        let mut stream = pin!(fixture.store.entries_stream(3..10).await);
         assert!(stream.next().await.unwrap().is_err());
     });
 }

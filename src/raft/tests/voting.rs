@@ -8,50 +8,50 @@ use super::nodes::{Cluster, LEASE, payloads, propose, until};
 use crate::raft::runtime::Glommio;
 
 #[test]
-fn a_node_that_may_not_vote_follows_and_elects_nobody() {
+fn a_non_voting_node_replicates_but_grants_no_vote() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..10).await;
-        let (silent, other) = (cluster.others(leader.id)[0], cluster.others(leader.id)[1]);
-        silent.group.may_vote(false);
-        assert!(!silent.group.may_answer_votes());
-        assert!(!silent.group.state().votes);
+        let (non_voting, other) = (cluster.others(leader.id)[0], cluster.others(leader.id)[1]);
+        non_voting.group.may_vote(false);
+        assert!(!non_voting.group.is_voting());
+        assert!(!non_voting.group.state().is_voting);
         // It counts for what is committed.
-        cluster.lan.cut(other.id);
+        cluster.lan.isolate(other.id);
         propose(leader, 10..20).await;
         cluster.lan.heal(other.id);
-        cluster.agree(&payloads(0..20)).await;
+        cluster.wait_converged(&payloads(0..20)).await;
 
         // Without the leader it takes both of the others, and one does not.
-        cluster.lan.cut(leader.id);
+        cluster.lan.isolate(leader.id);
         let votes = cluster.lan.served("vote");
         Glommio::sleep(LEASE * 6).await;
         assert_eq!(cluster.lan.served("vote"), votes);
-        assert!(!silent.group.is_leader() && !other.group.is_leader());
-        silent.group.may_vote(true);
+        assert!(!non_voting.group.is_leader() && !other.group.is_leader());
+        non_voting.group.may_vote(true);
         let new = cluster.leader(|id| id != leader.id).await;
         propose(new, 20..30).await;
         cluster.lan.heal(leader.id);
-        cluster.agree(&payloads(0..30)).await;
+        cluster.wait_converged(&payloads(0..30)).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn leadership_is_not_taken_by_who_may_not_vote() {
+fn a_non_voting_node_declines_a_leadership_transfer() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..10).await;
-        let silent = cluster.others(leader.id)[0];
-        silent.group.may_vote(false);
+        let non_voting = cluster.others(leader.id)[0];
+        non_voting.group.may_vote(false);
         // It ignores the word, and the third takes over in its place sooner or later.
-        leader.group.transfer(Some(silent.id)).await.ok();
+        leader.group.transfer(Some(non_voting.id)).await.ok();
         let new = cluster.leader(|_| true).await;
-        assert_ne!(new.id, silent.id);
+        assert_ne!(new.id, non_voting.id);
         propose(new, 10..20).await;
-        cluster.agree(&payloads(0..20)).await;
+        cluster.wait_converged(&payloads(0..20)).await;
         cluster.stop().await;
     });
 }
@@ -62,16 +62,16 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
         let mut cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await.id;
         propose(cluster.node(leader), 0..50).await;
-        cluster.agree(&payloads(0..50)).await;
+        cluster.wait_converged(&payloads(0..50)).await;
         let crashed = cluster.others(leader)[0].id;
         cluster.node(crashed).group.stop().await;
         cluster.node(crashed).log.lose_after(20);
         cluster
             .restart_with(crashed, |options| options.may_vote = false)
             .await;
-        cluster.agree(&payloads(0..50)).await;
+        cluster.wait_converged(&payloads(0..50)).await;
         propose(cluster.node(leader), 50..60).await;
-        cluster.agree(&payloads(0..60)).await;
+        cluster.wait_converged(&payloads(0..60)).await;
         assert!(cluster.node(leader).group.is_leader());
         assert_eq!(cluster.node(leader).group.failure(), None);
         cluster.stop().await;
@@ -79,71 +79,64 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
 }
 
 #[test]
-fn what_two_acknowledged_and_one_forgot_is_not_voted_away() {
+fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await.id;
         propose(cluster.node(leader), 0..20).await;
-        cluster.agree(&payloads(0..20)).await;
+        cluster.wait_converged(&payloads(0..20)).await;
         // The last ten are on the leader and on one that forgets them.
-        let (crashed, behind) = (cluster.others(leader)[0].id, cluster.others(leader)[1].id);
-        cluster.lan.cut(behind);
+        let (crashed, lagging) = (cluster.others(leader)[0].id, cluster.others(leader)[1].id);
+        cluster.lan.isolate(lagging);
         propose(cluster.node(leader), 20..30).await;
-        let kept = cluster.node(behind).log.records().len() as u64;
+        let kept = cluster.node(lagging).log.records().len() as u64;
         cluster.node(crashed).group.stop().await;
-        cluster.lan.cut(leader);
+        cluster.lan.isolate(leader);
         cluster.node(crashed).log.lose_after(kept - 1);
         cluster
             .restart_with(crashed, |options| options.may_vote = false)
             .await;
-        cluster.lan.heal(behind);
-        cluster.lan.cut(leader);
+        cluster.lan.heal(lagging);
+        cluster.lan.isolate(leader);
         Glommio::sleep(LEASE * 6).await;
         assert!(!cluster.node(crashed).group.is_leader());
-        assert!(!cluster.node(behind).group.is_leader());
+        assert!(!cluster.node(lagging).group.is_leader());
 
         cluster.lan.heal(leader);
-        cluster.agree(&payloads(0..30)).await;
+        cluster.wait_converged(&payloads(0..30)).await;
         propose(cluster.leader(|_| true).await, 30..40).await;
-        cluster.agree(&payloads(0..40)).await;
+        cluster.wait_converged(&payloads(0..40)).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_restarted_follower_keeps_quiet_while_its_leader_may_count_on_it() {
+fn a_restarted_follower_abstains_for_one_lease() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await.id;
         propose(cluster.node(leader), 0..10).await;
         let follower = cluster.others(leader)[0].id;
         cluster.node(follower).group.stop().await;
-        cluster.lan.cut(leader);
+        cluster.lan.isolate(leader);
         let restarted = Instant::now();
         cluster.restart(follower).await;
-        assert!(!cluster.node(follower).group.may_answer_votes());
+        assert!(!cluster.node(follower).group.is_voting());
         let new = cluster.leader(|id| id != leader).await;
         assert!(restarted.elapsed() >= LEASE, "{:?}", restarted.elapsed());
-        until(|| {
-            cluster
-                .node(follower)
-                .group
-                .may_answer_votes()
-                .then_some(())
-        })
-        .await;
+        until(|| cluster.node(follower).group.is_voting().then_some(())).await;
         propose(new, 10..20).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn after_everybody_lost_power_who_has_most_leads() {
+fn the_longest_log_wins_after_all_nodes_lose_power() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.leader(|_| true).await.id;
         propose(cluster.node(leader), 0..30).await;
-        cluster.agree(&payloads(0..30)).await;
+        cluster.wait_converged(&payloads(0..30)).await;
         cluster.stop().await;
         for (id, left) in [(1, 12), (2, 20), (3, 16)] {
             cluster.node(id).log.lose_after(left);
@@ -168,7 +161,7 @@ fn after_everybody_lost_power_who_has_most_leads() {
             cluster
                 .nodes
                 .iter()
-                .all(|node| node.group.may_answer_votes())
+                .all(|node| node.group.is_voting())
                 .then_some(())
         })
         .await;
@@ -177,7 +170,7 @@ fn after_everybody_lost_power_who_has_most_leads() {
         propose(new, 100..110).await;
         let state = new.applier.state();
         assert_eq!(state[..kept as usize], payloads(0..kept));
-        cluster.agree(&state).await;
+        cluster.wait_converged(&state).await;
         cluster.stop().await;
     });
 }

@@ -7,7 +7,7 @@ use openraft::raft::VoteRequest;
 use super::Event;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, until};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{KIND_PLACE, LogId, Vote};
+use crate::raft::types::{KIND_ID_ONLY, LogId, Vote};
 use crate::raft::{ChangeError, Member};
 
 const WITNESS: u64 = 3;
@@ -21,70 +21,70 @@ fn two_and_a_witness() -> Vec<Member> {
 }
 
 /// The leader, and the other member with data.
-async fn with_data(cluster: &Cluster) -> (&Node, &Node) {
+async fn data_nodes(cluster: &Cluster) -> (&Node, &Node) {
     let leader = cluster.leader(|_| true).await;
     (leader, cluster.node(WITNESS - leader.id))
 }
 
 /// Waits until both members with data have applied the same.
-async fn agree(cluster: &Cluster, count: u64) {
+async fn wait_converged(cluster: &Cluster, count: u64) {
     let expected = payloads(0..count);
     let have = |id: u64| cluster.node(id).applier.state() == expected;
     until(|| (have(1) && have(2)).then_some(())).await;
 }
 
 #[test]
-fn each_of_two_and_a_witness_may_be_lost() {
+fn two_data_nodes_and_a_witness_survive_any_single_failure() {
     Glommio::run(async {
         let cluster = Cluster::of_members(&two_and_a_witness()).await;
         let mut count = 0;
         for _ in 0..3 {
-            let (leader, follower) = with_data(&cluster).await;
+            let (leader, follower) = data_nodes(&cluster).await;
             for lost in [WITNESS, follower.id, leader.id] {
                 // Whoever was lost before may not have all of it yet.
-                agree(&cluster, count).await;
-                cluster.lan.cut(lost);
+                wait_converged(&cluster, count).await;
+                cluster.lan.isolate(lost);
                 let leader = cluster.leader(|id| id != lost).await;
                 propose(leader, count..count + 20).await;
                 count += 20;
                 cluster.lan.heal(lost);
             }
-            agree(&cluster, count).await;
+            wait_converged(&cluster, count).await;
         }
         let witness = cluster.node(WITNESS);
         let has_all = || witness.group.log_end() == cluster.node(1).group.log_end();
         until(|| has_all().then_some(())).await;
         let records = witness.log.records();
-        let places = records.iter().filter(|one| one.kind == KIND_PLACE);
-        assert!(places.clone().count() >= count as usize);
-        assert!(places.clone().all(|place| place.payload.is_empty()));
+        let id_records = records.iter().filter(|one| one.kind == KIND_ID_ONLY);
+        assert!(id_records.clone().count() >= count as usize);
+        assert!(id_records.clone().all(|record| record.payload.is_empty()));
         let events = witness.applier.events();
-        let nothing = |event: &Event| matches!(event, Event::Skipped(_));
-        assert!(events.iter().all(nothing), "{events:?}");
+        let is_skipped = |event: &Event| matches!(event, Event::Skipped(_));
+        assert!(events.iter().all(is_skipped), "{events:?}");
         cluster.stop().await;
     });
 }
 
 #[test]
-fn nobody_leads_who_lacks_what_the_witness_knows() {
+fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
     Glommio::run(async {
         let cluster = Cluster::of_members(&two_and_a_witness()).await;
-        let (leader, follower) = with_data(&cluster).await;
+        let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
-        agree(&cluster, 5).await;
-        cluster.lan.cut(follower.id);
+        wait_converged(&cluster, 5).await;
+        cluster.lan.isolate(follower.id);
         // The witness stands in for who is away.
         propose(leader, 5..10).await;
-        cluster.lan.cut(leader.id);
+        cluster.lan.isolate(leader.id);
         cluster.lan.heal(follower.id);
-        cluster.lan.part(&[leader.id], &[follower.id, WITNESS]);
+        cluster.lan.partition(&[leader.id], &[follower.id, WITNESS]);
         Glommio::sleep(6 * LEASE).await;
         assert!(!follower.group.is_leader(), "it lacks what was committed");
         assert!(!cluster.node(WITNESS).group.is_leader());
         cluster.lan.heal(leader.id);
-        agree(&cluster, 10).await;
+        wait_converged(&cluster, 10).await;
         propose(cluster.leader(|_| true).await, 10..15).await;
-        agree(&cluster, 15).await;
+        wait_converged(&cluster, 15).await;
         cluster.stop().await;
     });
 }
@@ -93,36 +93,36 @@ fn nobody_leads_who_lacks_what_the_witness_knows() {
 fn a_transfer_ends_when_the_leader_is_re_elected() {
     Glommio::run(async {
         let cluster = Cluster::of_members(&two_and_a_witness()).await;
-        let (leader, follower) = with_data(&cluster).await;
+        let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
-        agree(&cluster, 5).await;
-        cluster.lan.cut_before("transfer", follower.id);
-        let has_begun = || cluster.lan.served("transfer") > 0;
+        wait_converged(&cluster, 5).await;
+        cluster.lan.isolate_before("transfer", follower.id);
+        let has_started = || cluster.lan.served("transfer") > 0;
         let transfer = async {
             // It may be refused before it begins, on a busy machine.
             loop {
                 let outcome = leader.group.transfer(Some(follower.id)).await;
-                if has_begun() {
+                if has_started() {
                     return outcome;
                 }
             }
         };
         // The successor's vote request is its last message.
         let campaign = async {
-            until(|| has_begun().then_some(())).await;
+            until(|| has_started().then_some(())).await;
             let request = VoteRequest {
-                vote: Vote::new(leader.group.standing().term + 1, follower.id),
+                vote: Vote::new(leader.group.status().term + 1, follower.id),
                 last_log_id: leader.group.log_end().map(LogId::from),
                 leadership_transfer: true,
             };
-            let response = leader.group.answer_vote(request).await.unwrap();
+            let response = leader.group.handle_vote(request).await.unwrap();
             assert!(response.vote_granted);
         };
         let error = join(transfer, campaign).await.0.unwrap_err().to_string();
         assert!(error.contains("re-elected"), "{error}");
         propose(leader, 5..10).await;
         cluster.lan.heal(follower.id);
-        agree(&cluster, 10).await;
+        wait_converged(&cluster, 10).await;
         cluster.stop().await;
     });
 }
@@ -131,31 +131,31 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
 fn a_leader_whose_successor_is_lost_leads_again() {
     Glommio::run(async {
         let cluster = Cluster::of_members(&two_and_a_witness()).await;
-        let (leader, follower) = with_data(&cluster).await;
+        let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
-        agree(&cluster, 5).await;
-        cluster.lan.cut_before("transfer", follower.id);
+        wait_converged(&cluster, 5).await;
+        cluster.lan.isolate_before("transfer", follower.id);
         // It may be refused before it begins, on a busy machine.
         while cluster.lan.served("transfer") == 0 {
-            let late = leader.group.transfer(Some(follower.id)).await;
-            assert!(matches!(late, Err(ChangeError::Late(_))), "{late:?}");
+            let result = leader.group.transfer(Some(follower.id)).await;
+            assert!(matches!(result, Err(ChangeError::Timeout(_))), "{result:?}");
         }
-        let term = leader.group.standing().term;
-        let leads_again = || leader.group.is_leader() && leader.group.standing().term > term;
+        let term = leader.group.status().term;
+        let leads_again = || leader.group.is_leader() && leader.group.status().term > term;
         until(|| leads_again().then_some(())).await;
         propose(leader, 5..10).await;
         cluster.lan.heal(follower.id);
-        agree(&cluster, 10).await;
+        wait_converged(&cluster, 10).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_witness_is_handed_nothing() {
+fn witnesses_cannot_lead_or_outnumber_data_voters() {
     Glommio::run(async {
         let mut cluster = Cluster::of_members(&two_and_a_witness()).await;
         cluster.add_waiting(4).await;
-        let (leader, follower) = with_data(&cluster).await;
+        let (leader, follower) = data_nodes(&cluster).await;
         propose(leader, 0..5).await;
         let (group, other) = (&leader.group, follower.id);
         let refused = group.transfer(Some(WITNESS)).await;
@@ -173,7 +173,7 @@ fn a_witness_is_handed_nothing() {
             is_witness: false,
             ..second
         };
-        let refused = group.replace(with_data).await;
+        let refused = group.update_member(with_data).await;
         assert!(
             matches!(refused, Err(ChangeError::Invalid(_))),
             "{refused:?}"
@@ -192,7 +192,7 @@ fn a_witness_is_handed_nothing() {
 }
 
 #[test]
-fn a_lost_zone_stops_nobody() {
+fn commits_continue_when_a_minority_zone_is_lost() {
     Glommio::run(async {
         let zones = (1..=3).map(|id| Member {
             zone: if id == 3 { "small" } else { "large" }.to_string(),
@@ -201,11 +201,11 @@ fn a_lost_zone_stops_nobody() {
         let cluster = Cluster::of_members(&zones.collect::<Vec<_>>()).await;
         let leader = cluster.leader(|_| true).await;
         propose(leader, 0..20).await;
-        cluster.lan.cut(3);
+        cluster.lan.isolate(3);
         let leader = cluster.leader(|id| id != 3).await;
         propose(leader, 20..40).await;
         cluster.lan.heal(3);
-        cluster.agree(&payloads(0..40)).await;
+        cluster.wait_converged(&payloads(0..40)).await;
         cluster.stop().await;
     });
 }

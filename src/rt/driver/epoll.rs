@@ -59,7 +59,7 @@ impl Slot {
 
 pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
-    bell: RawFd,
+    doorbell_fd: RawFd,
     queued: Vec<(Op, u64)>,
     /// By descriptor.
     slots: Vec<Slot>,
@@ -88,7 +88,7 @@ impl Epoll {
         };
         let epoll = Epoll {
             epoll,
-            bell: doorbell.as_raw_fd(),
+            doorbell_fd: doorbell.as_raw_fd(),
             queued: Vec::new(),
             slots: Vec::new(),
             ready: Box::new([libc::epoll_event { events: 0, u64: 0 }; _]),
@@ -100,7 +100,7 @@ impl Epoll {
         };
         // Edge-triggered: the doorbell is never read, and each write is an edge.
         let edges = READABLE | libc::EPOLLET as u32;
-        super::outcome(epoll.control(libc::EPOLL_CTL_ADD, epoll.bell, edges))?;
+        super::outcome(epoll.control(libc::EPOLL_CTL_ADD, epoll.doorbell_fd, edges))?;
         Ok(epoll)
     }
 
@@ -210,20 +210,20 @@ impl Epoll {
             found.set(result_of(count as isize));
             count != 0
         };
-        let left = match sleep {
-            Some(sleep) if spin.pays() => spin.look(sleep, || poll(0)),
+        let remaining = match sleep {
+            Some(sleep) if spin.should_spin() => spin.busy_poll(sleep, || poll(0)),
             Some(sleep) => Some(sleep),
             None => {
                 poll(0);
                 None
             }
         };
-        match left {
+        match remaining {
             // Rounded down: the next turn sleeps for the remainder.
-            Some(left) if left >= MILLISECOND => {
-                poll(left.as_millis().try_into().unwrap_or(i32::MAX));
+            Some(remaining) if remaining >= MILLISECOND => {
+                poll(remaining.as_millis().try_into().unwrap_or(i32::MAX));
             }
-            Some(left) if is_readable_within(epoll, left) => {
+            Some(remaining) if is_readable_within(epoll, remaining) => {
                 poll(0);
             }
             _ => {}
@@ -236,8 +236,8 @@ impl Epoll {
 
     /// Runs the operations of a descriptor that is ready.
     fn serve(&mut self, fd: RawFd, ready: u32) {
-        if fd == self.bell {
-            return self.events.push(Event::last(super::BELL, 0));
+        if fd == self.doorbell_fd {
+            return self.events.push(Event::last(super::DOORBELL_TAG, 0));
         }
         let mut slot = *self.slot(fd);
         if slot.armed & ONE_SHOT != 0 {

@@ -15,12 +15,12 @@ use std::io;
 pub(super) use buffers::Buffers;
 pub(super) use epoll::Epoll;
 pub(super) use op::{Action, Event, Op};
-pub(super) use operations::{Ended, Operations};
+pub(super) use operations::{CompletionAction, Operations};
 pub(super) use spin::Spin;
 pub(super) use uring::Uring;
 
 /// The tag of the doorbell's events. No operation has it.
-const BELL: u64 = 7 << 56;
+const DOORBELL_TAG: u64 = 7 << 56;
 
 pub(super) enum Driver {
     Uring(Uring),

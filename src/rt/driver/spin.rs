@@ -10,78 +10,84 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// How often a core judges whether spinning pays.
-const JUDGED_AFTER: Duration = Duration::from_millis(10);
+const EVALUATION_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often the CPU is taken from a core's thread in that time by the kernel's own threads, at most.
 /// Where processes share the CPU it is some thirty times.
-const DISPLACED_MAX: i64 = 5;
+const PREEMPTIONS_MAX: i64 = 5;
 
 /// Looks for work between two at the clock.
-const LOOKS: u32 = 32;
+const POLLS_PER_CLOCK_READ: u32 = 32;
 
 /// One core's account of what comes. Not `Send`.
 pub(in crate::rt) struct Spin {
-    longest: Cell<Duration>,
-    pays: Cell<bool>,
-    judged: Cell<Instant>,
+    limit: Cell<Duration>,
+    should_spin: Cell<bool>,
+    evaluated_at: Cell<Instant>,
     /// What has come since then.
-    came: Cell<u32>,
+    events: Cell<u32>,
     /// How often this thread's CPU was taken from it, until then.
-    displaced: Cell<i64>,
+    preemptions: Cell<i64>,
 }
 
 impl Spin {
-    /// Of a core that never spins, until [`Spin::set_longest`].
+    /// Of a core that never spins, until [`Spin::set_limit`].
     pub fn new() -> Spin {
         Spin {
-            longest: Cell::default(),
-            pays: Cell::default(),
-            judged: Cell::new(Instant::now()),
-            came: Cell::default(),
-            displaced: Cell::default(),
+            limit: Cell::default(),
+            should_spin: Cell::default(),
+            evaluated_at: Cell::new(Instant::now()),
+            events: Cell::default(),
+            preemptions: Cell::default(),
         }
     }
 
-    /// Lets the core spin for up to `longest`; zero: never.
-    pub fn set_longest(&self, longest: Duration) {
-        self.longest.set(longest);
+    /// Lets the core spin for up to `limit`; zero: never.
+    pub fn set_limit(&self, limit: Duration) {
+        self.limit.set(limit);
     }
 
     /// Takes note of `count` things that came from outside.
     #[inline]
-    pub fn note(&self, count: u32) {
-        self.came.set(self.came.get().saturating_add(count));
+    pub fn record_events(&self, count: u32) {
+        self.events.set(self.events.get().saturating_add(count));
     }
 
     /// Whether the core, with nothing left to do, should look for work before it sleeps.
-    pub fn pays(&self) -> bool {
-        let longest = self.longest.get();
-        if longest.is_zero() {
+    pub fn should_spin(&self) -> bool {
+        let limit = self.limit.get();
+        if limit.is_zero() {
             return false;
         }
         let now = Instant::now();
-        let passed = now - self.judged.get();
-        if passed >= JUDGED_AFTER {
-            let displaced = displaced();
-            let times = displaced - self.displaced.replace(displaced);
-            self.judged.set(now);
-            self.pays
-                .set(judge(longest, passed, self.came.replace(0), times));
+        let elapsed = now - self.evaluated_at.get();
+        if elapsed >= EVALUATION_INTERVAL {
+            let preemptions = involuntary_context_switches();
+            let recent = preemptions - self.preemptions.replace(preemptions);
+            self.evaluated_at.set(now);
+            self.should_spin.set(is_worth_spinning(
+                limit,
+                elapsed,
+                self.events.replace(0),
+                recent,
+            ));
         }
-        self.pays.get()
+        self.should_spin.get()
     }
 
-    /// Looks whether something `is_there`, for as long as the core may spin and, at most, `sleep`.
+    /// Looks whether something `has_work`, for as long as the core may spin and, at most, `sleep`.
     /// Answers how much of that is left to sleep; `None` where something is there or nothing is left.
-    pub fn look(&self, sleep: Duration, is_there: impl Fn() -> bool) -> Option<Duration> {
-        let (began, longest) = (Instant::now(), self.longest.get().min(sleep));
+    pub fn busy_poll(&self, sleep: Duration, has_work: impl Fn() -> bool) -> Option<Duration> {
+        let (started, limit) = (Instant::now(), self.limit.get().min(sleep));
         loop {
-            let passed = began.elapsed();
-            if passed >= longest {
-                return sleep.checked_sub(passed).filter(|left| !left.is_zero());
+            let elapsed = started.elapsed();
+            if elapsed >= limit {
+                return sleep
+                    .checked_sub(elapsed)
+                    .filter(|remaining| !remaining.is_zero());
             }
-            for _ in 0..LOOKS {
-                if is_there() {
+            for _ in 0..POLLS_PER_CLOCK_READ {
+                if has_work() {
                     return None;
                 }
                 std::hint::spin_loop();
@@ -90,14 +96,14 @@ impl Spin {
     }
 }
 
-/// Whether to spin for `longest`, after `came` things and `displaced` times without the CPU in the time
-/// that `passed`.
-fn judge(longest: Duration, passed: Duration, came: u32, displaced: i64) -> bool {
-    displaced <= DISPLACED_MAX && longest.saturating_mul(came) >= passed * 2
+/// Whether to spin for `limit`, after `events` things and `preemptions` times without the CPU in the time
+/// that `elapsed`.
+fn is_worth_spinning(limit: Duration, elapsed: Duration, events: u32, preemptions: i64) -> bool {
+    preemptions <= PREEMPTIONS_MAX && limit.saturating_mul(events) >= elapsed * 2
 }
 
 /// How often the CPU was taken from this thread.
-fn displaced() -> i64 {
+fn involuntary_context_switches() -> i64 {
     // SAFETY: plain data that the call fills; it stays zero where that fails.
     unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
@@ -111,28 +117,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spins_where_work_comes_within_half_the_time_and_nobody_wants_the_cpu() {
-        let judge = |came, displaced| {
-            let (longest, passed) = (Duration::from_micros(50), Duration::from_millis(10));
-            judge(longest, passed, came, displaced)
+    fn spinning_requires_a_high_event_rate_and_an_uncontended_cpu() {
+        let spins = |events, preemptions| {
+            let (limit, elapsed) = (Duration::from_micros(50), Duration::from_millis(10));
+            is_worth_spinning(limit, elapsed, events, preemptions)
         };
-        assert!(judge(400, 0) && judge(5000, DISPLACED_MAX));
-        assert!(!judge(399, 0) && !judge(0, 0));
-        assert!(!judge(5000, DISPLACED_MAX + 1));
+        assert!(spins(400, 0) && spins(5000, PREEMPTIONS_MAX));
+        assert!(!spins(399, 0) && !spins(0, 0));
+        assert!(!spins(5000, PREEMPTIONS_MAX + 1));
     }
 
     #[test]
-    fn looks_until_something_is_there_or_the_time_is_over() {
+    fn busy_poll_stops_on_work_or_timeout() {
         let (spin, second) = (Spin::new(), Duration::from_secs(1));
-        assert!(!spin.pays());
-        spin.set_longest(Duration::from_micros(100));
-        let looked = Cell::new(0);
-        let third_time = || looked.replace(looked.get() + 1) == 2;
-        assert_eq!(spin.look(second, third_time), None);
-        assert_eq!(looked.get(), 3);
-        let left = spin.look(second, || false).expect("time to sleep");
-        assert!(left <= second - Duration::from_micros(100));
+        assert!(!spin.should_spin());
+        spin.set_limit(Duration::from_micros(100));
+        let polls = Cell::new(0);
+        let third_time = || polls.replace(polls.get() + 1) == 2;
+        assert_eq!(spin.busy_poll(second, third_time), None);
+        assert_eq!(polls.get(), 3);
+        let remaining = spin.busy_poll(second, || false).expect("time to sleep");
+        assert!(remaining <= second - Duration::from_micros(100));
         let short = Duration::from_micros(10);
-        assert_eq!(spin.look(short, || false), None, "a timer is due");
+        assert_eq!(spin.busy_poll(short, || false), None, "a timer is due");
     }
 }

@@ -25,9 +25,9 @@ const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 
 pub(in crate::rt) struct Uring {
     ring: IoUring,
-    bell: RawFd,
+    doorbell_fd: RawFd,
     /// The kernel watches the core's doorbell.
-    bell_watched: bool,
+    is_doorbell_polled: bool,
 }
 
 impl Uring {
@@ -35,8 +35,8 @@ impl Uring {
     /// When the kernel has no io_uring, forbids it, is older than 6.1, or memory may not be locked.
     ///
     /// # Safety
-    /// `buffers` and the doorbell `bell` must outlive the result.
-    pub unsafe fn new(buffers: &mut Buffers, bell: RawFd) -> io::Result<Uring> {
+    /// `buffers` and the doorbell `doorbell_fd` must outlive the result.
+    pub unsafe fn new(buffers: &mut Buffers, doorbell_fd: RawFd) -> io::Result<Uring> {
         let ring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -55,8 +55,8 @@ impl Uring {
         }
         Ok(Uring {
             ring,
-            bell,
-            bell_watched: false,
+            doorbell_fd,
+            is_doorbell_polled: false,
         })
     }
 
@@ -79,15 +79,15 @@ impl Uring {
     }
 
     /// Submits what was queued and passes what completed to `each`, after waiting up to `sleep`
-    /// for it. The doorbell's events have the tag [`BELL`](super::BELL).
+    /// for it. The doorbell's events have the tag [`DOORBELL_TAG`](super::DOORBELL_TAG).
     pub fn enter(
         &mut self,
         sleep: Option<Duration>,
         spin: &Spin,
         mut each: impl FnMut(Event),
     ) -> io::Result<()> {
-        self.watch_bell();
-        let sleep = sleep.filter(|_| self.bell_watched);
+        self.poll_doorbell();
+        let sleep = sleep.filter(|_| self.is_doorbell_polled);
         match self.submit_and_wait(sleep, spin) {
             Err(error) if !is_transient(&error) => return Err(error),
             _ => {}
@@ -99,8 +99,8 @@ impl Uring {
                 more: cqueue::more(entry.flags()),
                 buffer: cqueue::buffer_select(entry.flags()),
             };
-            if event.tag == super::BELL {
-                self.bell_watched = event.more;
+            if event.tag == super::DOORBELL_TAG {
+                self.is_doorbell_polled = event.more;
             }
             each(event);
         }
@@ -118,21 +118,21 @@ impl Uring {
     fn submit_and_wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
         let (submitter, mut submissions, mut completed) = self.ring.split();
         // SAFETY: no argument is passed; whoever submits an `Op` keeps its memory.
-        let look = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
+        let enter = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
         let to_submit = submissions.len() as u32;
         let Some(mut sleep) = sleep else {
-            return look(to_submit);
+            return enter(to_submit);
         };
-        if spin.pays() {
-            let looked = look(to_submit);
+        if spin.should_spin() {
+            let result = enter(to_submit);
             submissions.sync();
             completed.sync();
-            if looked.is_err() || !completed.is_empty() {
-                return looked;
+            if result.is_err() || !completed.is_empty() {
+                return result;
             }
-            match spin.look(sleep, || submissions.taskrun()) {
-                Some(left) => sleep = left,
-                None => return look(0),
+            match spin.busy_poll(sleep, || submissions.taskrun()) {
+                Some(remaining) => sleep = remaining,
+                None => return enter(0),
             }
         }
         let timeout = Timespec::from(sleep);
@@ -140,16 +140,20 @@ impl Uring {
     }
 
     /// Has the kernel tell when the doorbell is rung. It is never read: each ring counts by itself.
-    fn watch_bell(&mut self) {
-        if self.bell_watched {
+    fn poll_doorbell(&mut self) {
+        if self.is_doorbell_polled {
             return;
         }
-        let entry = opcode::PollAdd::new(Fd(self.bell), libc::POLLIN as u32)
+        let entry = opcode::PollAdd::new(Fd(self.doorbell_fd), libc::POLLIN as u32)
             .multi(true)
             .build();
         // SAFETY: no memory is passed; the doorbell is open as long as the ring.
-        let pushed = unsafe { self.ring.submission().push(&entry.user_data(super::BELL)) };
-        self.bell_watched = pushed.is_ok();
+        let pushed = unsafe {
+            self.ring
+                .submission()
+                .push(&entry.user_data(super::DOORBELL_TAG))
+        };
+        self.is_doorbell_polled = pushed.is_ok();
     }
 }
 

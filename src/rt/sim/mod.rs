@@ -29,13 +29,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tasks::{Taken, Tasks};
+use tasks::{Runnable, Tasks};
 
 /// What running a task once takes, at most, in virtual ns.
 const POLL_NS: u64 = 1000;
 
 /// How much later than asked for a timer may fire, in ns.
-const LATE_NS: u64 = 300_000;
+const TIMER_JITTER_NS: u64 = 300_000;
 
 /// When a simulation begins, Unix ns.
 const EPOCH_NS: u64 = 1_800_000_000_000_000_000;
@@ -57,11 +57,11 @@ pub enum Bug {
     /// Reads do not ask a quorum how new they have to be.
     ReadWithoutIndex,
     /// A read's round takes openraft's word that a quorum has answered it.
-    BelieveOldAnswers,
+    TrustStaleResponses,
     /// No node finds out how new a read has to be once a second leader was elected.
     NoReadsAfterElection,
     /// Eventual databases forget deletes that not every node has.
-    ForgetDeletes,
+    PurgeTombstonesEarly,
     /// A vote is saved without waiting for earlier appends.
     VoteOvertakesAppends,
     /// Entries that are read back from disk do not ask followers for a sync.
@@ -95,12 +95,12 @@ struct World {
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
     timer_next: Cell<u64>,
     now_ns: Cell<u64>,
-    dice: Cell<u64>,
+    rng_state: Cell<u64>,
     /// Whose task runs.
     current: Cell<Process>,
     process_next: Cell<u64>,
     /// By how much a machine's wall clock is off, in ns.
-    clocks: RefCell<BTreeMap<u64, i64>>,
+    clock_offsets: RefCell<BTreeMap<u64, i64>>,
     steps: Cell<u64>,
     bug: Cell<Option<Bug>>,
     net: net::Net,
@@ -129,10 +129,10 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
         timers: RefCell::default(),
         timer_next: Cell::new(0),
         now_ns: Cell::new(1_000_000_000),
-        dice: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0x5EED),
+        rng_state: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0x5EED),
         current: Cell::default(),
         process_next: Cell::new(1),
-        clocks: RefCell::default(),
+        clock_offsets: RefCell::default(),
         steps: Cell::new(0),
         bug: Cell::new(None),
         net: net::Net::default(),
@@ -140,16 +140,16 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
     }));
     WORLD.with(|slot| *slot.borrow_mut() = Some(world));
     CLOCK_NS.set(Some(world.now_ns.get()));
-    let ended = std::rc::Rc::new(Cell::new(None));
-    let slot = ended.clone();
+    let result = std::rc::Rc::new(Cell::new(None));
+    let slot = result.clone();
     spawn(async move { slot.set(Some(future.await)) });
     let value = loop {
-        if let Some(value) = ended.take() {
+        if let Some(value) = result.take() {
             break value;
         }
         world.step();
     };
-    world.end();
+    world.shutdown();
     CLOCK_NS.set(None);
     WORLD.with(|slot| slot.borrow_mut().take());
     value
@@ -158,18 +158,18 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
 impl World {
     /// Runs one ready task, or goes to the next timer.
     fn step(&self) {
-        let draw = draw();
-        let next = self.tasks.borrow_mut().take_ready(draw);
+        let random = random_u64();
+        let next = self.tasks.borrow_mut().take_ready(random);
         let Some(task) = next else {
             return self.next_timer();
         };
-        self.pass(draw % POLL_NS);
+        self.advance_clock(random % POLL_NS);
         self.poll(task);
-        self.fire();
+        self.fire_timers();
     }
 
     /// Polls a task once, as its process. The caller may be another task.
-    fn poll(&self, (id, process, mut future, waker): Taken) {
+    fn poll(&self, (id, process, mut future, waker): Runnable) {
         self.steps.set(self.steps.get() + 1);
         let caller = self.current.replace(process);
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
@@ -177,13 +177,13 @@ impl World {
             let dead = self.tasks.borrow_mut().put_back(id, future);
             drop(dead);
         } else {
-            self.tasks.borrow_mut().forget(id);
+            self.tasks.borrow_mut().remove(id);
             drop(future);
         }
         self.current.set(caller);
     }
 
-    fn pass(&self, ns: u64) {
+    fn advance_clock(&self, ns: u64) {
         self.now_ns.set(self.now_ns.get() + ns);
         CLOCK_NS.set(Some(self.now_ns.get()));
     }
@@ -191,11 +191,11 @@ impl World {
     fn next_timer(&self) {
         let first = self.timers.borrow().keys().next().copied();
         let (at, _) = first.expect("a simulation in which nothing can happen any more");
-        self.pass(at.saturating_sub(self.now_ns.get()));
-        self.fire();
+        self.advance_clock(at.saturating_sub(self.now_ns.get()));
+        self.fire_timers();
     }
 
-    fn fire(&self) {
+    fn fire_timers(&self) {
         loop {
             let mut timers = self.timers.borrow_mut();
             match timers.first_entry() {
@@ -210,7 +210,7 @@ impl World {
     }
 
     /// Drops every task while the world still stands.
-    fn end(&self) {
+    fn shutdown(&self) {
         loop {
             let all = self.tasks.borrow_mut().take_all();
             if all.is_empty() {
@@ -262,12 +262,12 @@ pub fn resume(process: Process) {
 }
 
 /// Ends a process where it stands. Its kernel closes its sockets; where the whole machine goes
-/// (`silently`) nobody does, and its peers hear nothing until the machine is back.
-pub fn kill(process: Process, silently: bool) {
+/// (`machine_crash`) nobody does, and its peers hear nothing until the machine is back.
+pub fn kill(process: Process, machine_crash: bool) {
     let world = world();
     let dead = world.tasks.borrow_mut().kill(process);
     // First: what the tasks' destructors would say, a dead machine does not say.
-    net::process_ended(process, silently);
+    net::process_ended(process, machine_crash);
     drop(dead);
 }
 
@@ -287,15 +287,15 @@ pub fn now_ns() -> Option<u64> {
 pub fn clock_ns() -> Option<u64> {
     let now_ns = now_ns()?;
     let world = active()?;
-    let off = world.clocks.try_borrow().ok();
-    let off = off.and_then(|clocks| clocks.get(&world.current.get().machine).copied());
-    Some((EPOCH_NS + now_ns).saturating_add_signed(off.unwrap_or(0)))
+    let offset = world.clock_offsets.try_borrow().ok();
+    let offset = offset.and_then(|clocks| clocks.get(&world.current.get().machine).copied());
+    Some((EPOCH_NS + now_ns).saturating_add_signed(offset.unwrap_or(0)))
 }
 
-/// Sets a machine's wall clock, `off_ms` from the true time.
-pub fn set_clock(machine: u64, off_ms: i64) {
-    let mut clocks = world().clocks.borrow_mut();
-    clocks.insert(machine, off_ms * 1_000_000);
+/// Sets a machine's wall clock, `offset_ms` from the true time.
+pub fn set_clock(machine: u64, offset_ms: i64) {
+    let mut clocks = world().clock_offsets.borrow_mut();
+    clocks.insert(machine, offset_ms * 1_000_000);
 }
 
 /// Polls made so far.
@@ -304,10 +304,10 @@ pub fn steps() -> u64 {
 }
 
 /// The next number of the seed; also what `getrandom` gives. 0 outside of a simulation.
-pub fn draw() -> u64 {
+pub fn random_u64() -> u64 {
     let Some(world) = active() else { return 0 };
-    let state = world.dice.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
-    world.dice.set(state);
+    let state = world.rng_state.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
+    world.rng_state.set(state);
     let mut z = state;
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -316,16 +316,16 @@ pub fn draw() -> u64 {
 
 /// A number in `0..bound`.
 pub fn below(bound: u64) -> u64 {
-    draw() % bound.max(1)
+    random_u64() % bound.max(1)
 }
 
 /// Puts `bug` into the product, for the rest of this simulation.
-pub fn put_in(bug: Option<Bug>) {
+pub fn plant_bug(bug: Option<Bug>) {
     world().bug.set(bug);
 }
 
 /// Whether the product has `bug`.
-pub fn has(bug: Bug) -> bool {
+pub fn has_bug(bug: Bug) -> bool {
     active().is_some_and(|world| world.bug.get() == Some(bug))
 }
 
@@ -338,13 +338,17 @@ pub struct Sleep {
 impl Sleep {
     /// Short ones as asked for; longer ones may be late.
     pub fn new(duration: Duration) -> Sleep {
-        let asked = duration.as_nanos() as u64;
-        let late = if asked < 50_000 { 0 } else { below(LATE_NS) };
+        let duration_ns = duration.as_nanos() as u64;
+        let jitter_ns = if duration_ns < 50_000 {
+            0
+        } else {
+            below(TIMER_JITTER_NS)
+        };
         Sleep {
             until_ns: now_ns()
                 .unwrap_or(0)
-                .saturating_add(asked)
-                .saturating_add(late),
+                .saturating_add(duration_ns)
+                .saturating_add(jitter_ns),
             timer: None,
         }
     }

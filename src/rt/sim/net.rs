@@ -21,22 +21,22 @@ use super::{Process, Sleep, below, current, now_ns, world};
 const PIPE_BYTES_MAX: usize = 256 * 1024;
 
 /// How long what was lost is missed before it is sent again, in us.
-const AGAIN_US: u64 = 200_000;
+const RETRANSMIT_US: u64 = 200_000;
 
 /// The way from one machine to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Way {
-    pub is_cut: bool,
+pub struct NetLink {
+    pub is_partitioned: bool,
     pub delay_us_min: u64,
     pub delay_us_max: u64,
     /// How many of a thousand pieces are lost at first.
     pub loss_permille: u64,
 }
 
-impl Default for Way {
+impl Default for NetLink {
     fn default() -> Self {
-        Way {
-            is_cut: false,
+        NetLink {
+            is_partitioned: false,
             delay_us_min: 50,
             delay_us_max: 400,
             loss_permille: 0,
@@ -48,7 +48,7 @@ impl Default for Way {
 #[derive(Default)]
 pub(super) struct Net {
     listeners: RefCell<BTreeMap<SocketAddr, Rc<Port>>>,
-    ways: RefCell<BTreeMap<(u64, u64), Way>>,
+    links: RefCell<BTreeMap<(u64, u64), NetLink>>,
     pipes: RefCell<Vec<std::rc::Weak<Pipe>>>,
     /// Machines that are out of descriptors.
     exhausted: RefCell<BTreeSet<u64>>,
@@ -63,7 +63,7 @@ impl Net {
 
 struct Port {
     owner: Process,
-    waiting: RefCell<VecDeque<Stream>>,
+    backlog: RefCell<VecDeque<Stream>>,
     acceptor: RefCell<Option<Waker>>,
     closed: Cell<bool>,
 }
@@ -73,15 +73,15 @@ struct Pipe {
     from: Process,
     to: Process,
     /// Pieces with the time of their arrival, ns.
-    pieces: RefCell<VecDeque<(u64, Vec<u8>)>>,
+    packets: RefCell<VecDeque<(u64, Vec<u8>)>>,
     bytes: Cell<usize>,
-    last_ns: Cell<u64>,
+    last_arrival_ns: Cell<u64>,
     /// The sender has ended: the receiver hears of it at this time, behind the bytes.
-    ended_ns: Cell<Option<u64>>,
+    eof_ns: Cell<Option<u64>>,
     /// Nothing comes or goes any more.
     reset: Cell<bool>,
     /// The receiver's machine is gone: what is sent is lost.
-    unheard: Cell<bool>,
+    half_open: Cell<bool>,
     reader: RefCell<Option<Waker>>,
     writer: RefCell<Option<Waker>>,
 }
@@ -91,12 +91,12 @@ impl Pipe {
         let pipe = Rc::new(Pipe {
             from,
             to,
-            pieces: RefCell::default(),
+            packets: RefCell::default(),
             bytes: Cell::new(0),
-            last_ns: Cell::new(0),
-            ended_ns: Cell::new(None),
+            last_arrival_ns: Cell::new(0),
+            eof_ns: Cell::new(None),
             reset: Cell::new(false),
-            unheard: Cell::new(false),
+            half_open: Cell::new(false),
             reader: RefCell::new(None),
             writer: RefCell::new(None),
         });
@@ -119,45 +119,45 @@ impl Pipe {
 
     /// When something sent now arrives.
     fn arrival_ns(&self) -> u64 {
-        let at = now_ns().unwrap_or(0) + way(self.from.machine, self.to.machine).travel_ns();
-        let at = at.max(self.last_ns.get());
-        self.last_ns.set(at);
+        let at = now_ns().unwrap_or(0) + net_link(self.from.machine, self.to.machine).latency_ns();
+        let at = at.max(self.last_arrival_ns.get());
+        self.last_arrival_ns.set(at);
         at
     }
 
-    fn end(&self) {
-        if self.ended_ns.get().is_none() {
-            self.ended_ns.set(Some(self.arrival_ns()));
+    fn send_eof(&self) {
+        if self.eof_ns.get().is_none() {
+            self.eof_ns.set(Some(self.arrival_ns()));
         }
         self.wake();
     }
 
-    fn break_off(&self) {
+    fn abort(&self) {
         self.reset.set(true);
         self.wake();
     }
 }
 
-impl Way {
-    fn travel_ns(&self) -> u64 {
+impl NetLink {
+    fn latency_ns(&self) -> u64 {
         let spread = self.delay_us_max.saturating_sub(self.delay_us_min);
         let mut us = self.delay_us_min + below(spread + 1);
         if below(1000) < self.loss_permille {
-            us += AGAIN_US * (1 + below(3));
+            us += RETRANSMIT_US * (1 + below(3));
         }
         us * 1000
     }
 }
 
 /// The way from one machine to another as it is now.
-pub fn way(from: u64, to: u64) -> Way {
-    let ways = world().net.ways.borrow();
-    ways.get(&(from, to)).copied().unwrap_or_default()
+pub fn net_link(from: u64, to: u64) -> NetLink {
+    let links = world().net.links.borrow();
+    links.get(&(from, to)).copied().unwrap_or_default()
 }
 
 /// Changes the way from one machine to another.
-pub fn set_way(from: u64, to: u64, way: Way) {
-    world().net.ways.borrow_mut().insert((from, to), way);
+pub fn set_net_link(from: u64, to: u64, link: NetLink) {
+    world().net.links.borrow_mut().insert((from, to), link);
     for pipe in pipes(|pipe| pipe.from.machine == from && pipe.to.machine == to) {
         pipe.wake();
     }
@@ -180,43 +180,43 @@ fn check_descriptors() -> io::Result<()> {
 }
 
 /// Breaks every connection between two machines.
-pub fn break_between(one: u64, other: u64) {
+pub fn reset_between(one: u64, other: u64) {
     let between = |pipe: &Pipe| {
         let (from, to) = (pipe.from.machine, pipe.to.machine);
         (from, to) == (one, other) || (from, to) == (other, one)
     };
     for pipe in pipes(between) {
-        pipe.break_off();
+        pipe.abort();
     }
 }
 
 /// A machine that was gone is back: it knows nothing of its connections of before.
-pub fn machine_is_back(machine: u64) {
-    for pipe in pipes(|pipe| pipe.unheard.get() && pipe.to.machine == machine) {
-        pipe.break_off();
+pub fn machine_restarted(machine: u64) {
+    for pipe in pipes(|pipe| pipe.half_open.get() && pipe.to.machine == machine) {
+        pipe.abort();
     }
-    for pipe in pipes(|pipe| pipe.unheard.get() && pipe.from.machine == machine) {
-        pipe.break_off();
+    for pipe in pipes(|pipe| pipe.half_open.get() && pipe.from.machine == machine) {
+        pipe.abort();
     }
 }
 
-pub(super) fn process_ended(process: Process, silently: bool) {
+pub(super) fn process_ended(process: Process, machine_crash: bool) {
     let ports: BTreeMap<_, _> = {
         let mut listeners = world().net.listeners.borrow_mut();
-        let (ended, left) = std::mem::take(&mut *listeners)
+        let (ended, remaining) = std::mem::take(&mut *listeners)
             .into_iter()
             .partition(|(_, port)| port.owner == process);
-        *listeners = left;
+        *listeners = remaining;
         ended
     };
     drop(ports);
     for pipe in pipes(|pipe| pipe.from == process || pipe.to == process) {
-        if silently {
-            pipe.unheard.set(true);
+        if machine_crash {
+            pipe.half_open.set(true);
         } else if pipe.from == process {
-            pipe.end();
+            pipe.send_eof();
         } else {
-            pipe.break_off();
+            pipe.abort();
         }
     }
 }
@@ -229,16 +229,16 @@ fn pipes(select: impl Fn(&Pipe) -> bool) -> Vec<Rc<Pipe>> {
 
 /// One connection. Clones share it.
 #[derive(Clone)]
-pub struct Stream(Rc<Ends>);
+pub struct Stream(Rc<StreamInner>);
 
-struct Ends {
+struct StreamInner {
     outgoing: Rc<Pipe>,
     incoming: Rc<Pipe>,
     peer: SocketAddr,
-    shut: Cell<bool>,
+    closed: Cell<bool>,
 }
 
-impl Drop for Ends {
+impl Drop for StreamInner {
     fn drop(&mut self) {
         if super::active().is_some() {
             self.close();
@@ -246,11 +246,11 @@ impl Drop for Ends {
     }
 }
 
-impl Ends {
+impl StreamInner {
     fn close(&self) {
         // A machine that is gone closes nothing.
-        if !self.shut.replace(true) && !self.incoming.unheard.get() {
-            self.outgoing.end();
+        if !self.closed.replace(true) && !self.incoming.half_open.get() {
+            self.outgoing.send_eof();
             self.incoming.wake();
         }
     }
@@ -258,11 +258,11 @@ impl Ends {
 
 impl Stream {
     fn new(outgoing: &Rc<Pipe>, incoming: &Rc<Pipe>, peer: SocketAddr) -> Stream {
-        Stream(Rc::new(Ends {
+        Stream(Rc::new(StreamInner {
             outgoing: outgoing.clone(),
             incoming: incoming.clone(),
             peer,
-            shut: Cell::new(false),
+            closed: Cell::new(false),
         }))
     }
 
@@ -271,24 +271,24 @@ impl Stream {
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         check_descriptors()?;
         let (me, machine) = (current(), machine_of(address));
-        travel(me.machine, machine).await;
+        transmit(me.machine, machine).await;
         let port = world().net.listeners.borrow().get(&address).cloned();
-        travel(machine, me.machine).await;
+        transmit(machine, me.machine).await;
         let Some(port) = port.filter(|port| !port.closed.get()) else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
-        let (there, back) = (Pipe::new(me, port.owner), Pipe::new(port.owner, me));
-        let accepted = Stream::new(&back, &there, address_of(me.machine));
-        port.waiting.borrow_mut().push_back(accepted);
+        let (outgoing, incoming) = (Pipe::new(me, port.owner), Pipe::new(port.owner, me));
+        let accepted = Stream::new(&incoming, &outgoing, address_of(me.machine));
+        port.backlog.borrow_mut().push_back(accepted);
         if let Some(acceptor) = port.acceptor.take() {
             acceptor.wake();
         }
-        Ok(Stream::new(&there, &back, address))
+        Ok(Stream::new(&outgoing, &incoming, address))
     }
 
     /// # Errors
     /// None.
-    pub fn set_patience(&self, _silence: Duration) -> io::Result<()> {
+    pub fn set_timeout(&self, _timeout: Duration) -> io::Result<()> {
         Ok(())
     }
 
@@ -298,8 +298,8 @@ impl Stream {
         let mut buffer = buffer;
         loop {
             match self.try_receive(&mut buffer) {
-                Next::Came(result) => return (result, buffer),
-                Next::At(None) => {
+                ReceivePoll::Ready(result) => return (result, buffer),
+                ReceivePoll::Pending(None) => {
                     let mut waited = false;
                     poll_fn(|context| {
                         if std::mem::replace(&mut waited, true) {
@@ -310,9 +310,9 @@ impl Stream {
                     })
                     .await;
                 }
-                Next::At(Some(ns)) => {
-                    let left = ns.saturating_sub(now_ns().unwrap_or(0));
-                    let pause = std::pin::pin!(exactly(left));
+                ReceivePoll::Pending(Some(ns)) => {
+                    let remaining = ns.saturating_sub(now_ns().unwrap_or(0));
+                    let pause = std::pin::pin!(sleep_exact(remaining));
                     let mut waited = false;
                     let changed = std::pin::pin!(poll_fn(|context| {
                         if std::mem::replace(&mut waited, true)
@@ -329,41 +329,41 @@ impl Stream {
         }
     }
 
-    fn try_receive(&self, buffer: &mut [u8]) -> Next {
+    fn try_receive(&self, buffer: &mut [u8]) -> ReceivePoll {
         let pipe = &self.0.incoming;
         if pipe.reset.get() {
-            return Next::Came(Err(io::ErrorKind::ConnectionReset.into()));
+            return ReceivePoll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        if self.0.shut.get() {
-            return Next::Came(Ok(0));
+        if self.0.closed.get() {
+            return ReceivePoll::Ready(Ok(0));
         }
-        if way(pipe.from.machine, pipe.to.machine).is_cut {
-            return Next::At(None);
+        if net_link(pipe.from.machine, pipe.to.machine).is_partitioned {
+            return ReceivePoll::Pending(None);
         }
         let now = now_ns().unwrap_or(0);
-        let mut pieces = pipe.pieces.borrow_mut();
-        let Some((at, piece)) = pieces.front_mut() else {
-            return match pipe.ended_ns.get() {
-                Some(at) if at <= now => Next::Came(Ok(0)),
-                at => Next::At(at),
+        let mut packets = pipe.packets.borrow_mut();
+        let Some((at, packet)) = packets.front_mut() else {
+            return match pipe.eof_ns.get() {
+                Some(at) if at <= now => ReceivePoll::Ready(Ok(0)),
+                at => ReceivePoll::Pending(at),
             };
         };
         if *at > now {
-            return Next::At(Some(*at));
+            return ReceivePoll::Pending(Some(*at));
         }
-        let count = piece.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&piece[..count]);
-        if count == piece.len() {
-            pieces.pop_front();
+        let count = packet.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&packet[..count]);
+        if count == packet.len() {
+            packets.pop_front();
         } else {
-            piece.drain(..count);
+            packet.drain(..count);
         }
-        drop(pieces);
+        drop(packets);
         pipe.bytes.set(pipe.bytes.get() - count);
         if let Some(writer) = pipe.writer.take() {
             writer.wake();
         }
-        Next::Came(Ok(count))
+        ReceivePoll::Ready(Ok(count))
     }
 
     /// # Errors
@@ -371,7 +371,7 @@ impl Stream {
     pub async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         let pipe = &self.0.outgoing;
         let sent = poll_fn(|context| {
-            if pipe.reset.get() || self.0.shut.get() || pipe.ended_ns.get().is_some() {
+            if pipe.reset.get() || self.0.closed.get() || pipe.eof_ns.get().is_some() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
             if pipe.bytes.get() > PIPE_BYTES_MAX {
@@ -383,14 +383,14 @@ impl Stream {
         .await;
         if sent.is_ok() && !bytes.is_empty() {
             // Some pieces come in two.
-            let cut = match below(8) {
+            let split_at = match below(8) {
                 0 => 1 + below(bytes.len() as u64) as usize,
                 _ => bytes.len(),
             };
-            for piece in [&bytes[..cut], &bytes[cut..]] {
-                if !piece.is_empty() {
-                    let piece = (pipe.arrival_ns(), piece.to_vec());
-                    pipe.pieces.borrow_mut().push_back(piece);
+            for packet in [&bytes[..split_at], &bytes[split_at..]] {
+                if !packet.is_empty() {
+                    let packet = (pipe.arrival_ns(), packet.to_vec());
+                    pipe.packets.borrow_mut().push_back(packet);
                 }
             }
             pipe.bytes.set(pipe.bytes.get() + bytes.len());
@@ -420,10 +420,10 @@ impl Stream {
     }
 }
 
-enum Next {
-    Came(io::Result<usize>),
+enum ReceivePoll {
+    Ready(io::Result<usize>),
     /// Nothing before this time, as far as is known.
-    At(Option<u64>),
+    Pending(Option<u64>),
 }
 
 /// Machine n is reached at 10.0.0.n.
@@ -439,14 +439,14 @@ fn address_of(machine: u64) -> SocketAddr {
 }
 
 /// Takes a word from one machine to another, when the way is open.
-async fn travel(from: u64, to: u64) {
-    exactly(way(from, to).travel_ns()).await;
-    while way(from, to).is_cut {
-        exactly(AGAIN_US * 1000).await;
+async fn transmit(from: u64, to: u64) {
+    sleep_exact(net_link(from, to).latency_ns()).await;
+    while net_link(from, to).is_partitioned {
+        sleep_exact(RETRANSMIT_US * 1000).await;
     }
 }
 
-async fn exactly(ns: u64) {
+async fn sleep_exact(ns: u64) {
     let mut sleep = Sleep::new(Duration::ZERO);
     sleep.until_ns = now_ns().unwrap_or(0) + ns;
     sleep.await;
@@ -466,7 +466,7 @@ impl Listener {
         }
         let port = Rc::new(Port {
             owner: current(),
-            waiting: RefCell::default(),
+            backlog: RefCell::default(),
             acceptor: RefCell::new(None),
             closed: Cell::new(false),
         });
@@ -494,7 +494,7 @@ impl Listener {
                 return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
             }
             check_descriptors()?;
-            match self.1.waiting.borrow_mut().pop_front() {
+            match self.1.backlog.borrow_mut().pop_front() {
                 Some(stream) => Poll::Ready(Ok(stream)),
                 None => {
                     *self.1.acceptor.borrow_mut() = Some(context.waker().clone());
@@ -522,7 +522,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// What `future` gives, if it takes no longer than `duration`.
-pub async fn within<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
+pub async fn with_timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     let timer = std::pin::pin!(Sleep::new(duration));
     match select(future, timer).await {

@@ -34,15 +34,15 @@ impl Doorbell {
     }
 
     /// There are no other threads.
-    pub(in crate::rt) fn call(&self, _number: u64) {
+    pub(in crate::rt) fn wake_task(&self, _number: u64) {
         self.ring();
     }
 
-    pub(in crate::rt) fn is_called(&self) -> bool {
+    pub(in crate::rt) fn has_task_wakes(&self) -> bool {
         false
     }
 
-    pub(in crate::rt) fn take_calls(&self) -> Vec<u64> {
+    pub(in crate::rt) fn take_task_wakes(&self) -> Vec<u64> {
         Vec::new()
     }
 }
@@ -88,7 +88,7 @@ impl Parker {
         self.0.notified.get()
     }
 
-    pub(in crate::rt) fn begin_turn(&self) {
+    pub(in crate::rt) fn start_iteration(&self) {
         self.0.notified.set(false);
     }
 

@@ -13,13 +13,13 @@ use super::Process;
 pub(super) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A task on its way into a poll: its number, its process, itself and its waker.
-pub(super) type Taken = (u64, Process, Task, Waker);
+pub(super) type Runnable = (u64, Process, Task, Waker);
 
 #[derive(Default)]
 pub(super) struct Tasks {
     /// A task that is being polled has none here.
     all: BTreeMap<u64, (Process, Option<Task>)>,
-    next: u64,
+    next_id: u64,
     dead: BTreeSet<Process>,
     /// Suspended processes, with their tasks that were woken meanwhile.
     suspended: BTreeMap<Process, BTreeSet<u64>>,
@@ -30,9 +30,9 @@ thread_local! {
     static READY: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
-struct Alarm(u64);
+struct TaskWaker(u64);
 
-impl Wake for Alarm {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -54,8 +54,8 @@ impl Tasks {
         if self.dead.contains(&process) {
             return Some(task);
         }
-        let id = self.next;
-        self.next += 1;
+        let id = self.next_id;
+        self.next_id += 1;
         self.all.insert(id, (process, Some(task)));
         READY.with(|ready| ready.borrow_mut().push(id));
         None
@@ -67,26 +67,26 @@ impl Tasks {
     }
 
     /// Adds a task that the caller polls at once.
-    pub fn start(&mut self, process: Process, task: Task) -> Taken {
-        let id = self.next;
-        self.next += 1;
+    pub fn start(&mut self, process: Process, task: Task) -> Runnable {
+        let id = self.next_id;
+        self.next_id += 1;
         self.all.insert(id, (process, None));
-        (id, process, task, Waker::from(Arc::new(Alarm(id))))
+        (id, process, task, Waker::from(Arc::new(TaskWaker(id))))
     }
 
     /// Takes a ready task: mostly the one that has waited longest, else any.
-    pub fn take_ready(&mut self, draw: u64) -> Option<Taken> {
+    pub fn take_ready(&mut self, random: u64) -> Option<Runnable> {
         loop {
             let id = READY.with(|ready| {
                 let mut ready = ready.borrow_mut();
                 if ready.is_empty() {
                     return None;
                 }
-                let place = match (draw >> 32) % 4 {
-                    0 => (draw >> 34) as usize % ready.len(),
+                let index = match (random >> 32) % 4 {
+                    0 => (random >> 34) as usize % ready.len(),
                     _ => 0,
                 };
-                Some(ready.remove(place))
+                Some(ready.remove(index))
             })?;
             let Some((process, task)) = self.all.get_mut(&id) else {
                 continue;
@@ -96,15 +96,15 @@ impl Tasks {
                 continue;
             }
             let Some(task) = task.take() else { continue };
-            return Some((id, *process, task, Waker::from(Arc::new(Alarm(id)))));
+            return Some((id, *process, task, Waker::from(Arc::new(TaskWaker(id)))));
         }
     }
 
     /// Takes a task back behind a poll; gives it back where its process was killed meanwhile.
     pub fn put_back(&mut self, id: u64, task: Task) -> Option<Task> {
         match self.all.get_mut(&id) {
-            Some((_, place)) => {
-                *place = Some(task);
+            Some((_, entry)) => {
+                *entry = Some(task);
                 None
             }
             None => Some(task),
@@ -120,7 +120,7 @@ impl Tasks {
         READY.with(|ready| ready.borrow_mut().extend(woken));
     }
 
-    pub fn forget(&mut self, id: u64) {
+    pub fn remove(&mut self, id: u64) {
         self.all.remove(&id);
     }
 

@@ -9,9 +9,9 @@ use crate::shard::Delivery;
 use crate::sync::block_on;
 use crate::value::Digest;
 
-use super::author::Author;
+use super::generator::Generator;
 use super::node::Node;
-use super::{run_as_one, run_seeds};
+use super::{run_and_compare, run_seeds};
 
 /// The digest of what the newest checkpoint holds.
 pub(super) fn digest_of(store: &Store, shards: usize) -> Digest {
@@ -32,7 +32,7 @@ pub(super) fn digest_of(store: &Store, shards: usize) -> Digest {
 }
 
 /// It shares the id of the delivery `before` it, so that the ids stay in order.
-pub(super) fn capturing(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
+pub(super) fn capture_delivery(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
     Arc::new(Delivery {
         id: before.id,
         index: before.index,
@@ -40,7 +40,7 @@ pub(super) fn capturing(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
         seed: 0,
         payload: Default::default(),
         parts: Vec::new(),
-        capture: Some(writer.feeder()),
+        capture: Some(writer.sink()),
         digest: None,
         replace: None,
     })
@@ -52,22 +52,22 @@ fn run_seed(seed: u64, shards: usize) {
     if !seed.is_multiple_of(4) {
         store.allow_packs();
     }
-    let mut author = Author::new(seed, shards);
-    author.write_more(8);
-    let expected = author.reference.keyspace().digest();
-    author.write_more(12);
-    let (mut script, reference, digest) = author.end();
-    let writer = store.begin(Origin::default()).unwrap();
-    let capture = capturing(&writer, &script.deliveries[7]);
+    let mut generator = Generator::new(seed, shards);
+    generator.generate(8);
+    let expected = generator.reference.keyspace().digest();
+    generator.generate(12);
+    let (mut script, reference, digest) = generator.end();
+    let writer = store.start(Origin::default()).unwrap();
+    let capture = capture_delivery(&writer, &script.deliveries[7]);
     script.deliveries.insert(8, capture);
 
-    run_as_one(seed, shards, &script, &reference, digest);
+    run_and_compare(seed, shards, &script, &reference, digest);
     block_on(writer.finish()).unwrap();
     assert_eq!(digest_of(&store, shards), expected);
 }
 
 #[test]
-fn a_checkpoint_has_what_is_lent_meanwhile() {
+fn checkpoint_includes_keys_lent_during_capture() {
     run_seeds(0..10, [1, 2, 4], run_seed);
 }
 
@@ -78,25 +78,25 @@ fn run_layers(seed: u64, shards: usize) {
     if !seed.is_multiple_of(4) {
         store.allow_packs();
     }
-    let mut author = Author::new(seed, shards);
+    let mut generator = Generator::new(seed, shards);
     let mut expected = Vec::new();
     for _ in 0..5 {
-        author.write_more(4);
-        expected.push(author.reference.keyspace().digest());
+        generator.generate(4);
+        expected.push(generator.reference.keyspace().digest());
     }
-    let (mut script, _, _) = author.end();
-    let mut coming = std::mem::take(&mut script.deliveries).into_iter();
+    let (mut script, _, _) = generator.end();
+    let mut remaining = std::mem::take(&mut script.deliveries).into_iter();
     let mut node = Node::new(seed, shards);
     for (number, expected) in expected.into_iter().enumerate() {
-        script.deliveries.extend(coming.by_ref().take(4));
+        script.deliveries.extend(remaining.by_ref().take(4));
         let index = script.deliveries.last().unwrap().index;
         block_on(store.idle());
         let origin = Origin {
             index,
             ..Origin::default()
         };
-        let writer = store.begin(origin).unwrap();
-        let capture = capturing(&writer, script.deliveries.last().unwrap());
+        let writer = store.start(origin).unwrap();
+        let capture = capture_delivery(&writer, script.deliveries.last().unwrap());
         script.deliveries.push(capture);
         node.run(&script);
         // One that comes to nothing has the next one tell all again.
@@ -110,6 +110,6 @@ fn run_layers(seed: u64, shards: usize) {
 }
 
 #[test]
-fn checkpoints_stand_on_each_other() {
+fn incremental_checkpoints_match_the_reference() {
     run_seeds(0..12, [1, 2, 4], run_layers);
 }

@@ -6,9 +6,9 @@
 //! the shards directly. Replies and digests must be the same, everything must come to its end, and
 //! what readers see must fit one order of events in real time.
 
-mod agree;
-mod author;
 mod capture;
+mod compare;
+mod generator;
 mod node;
 mod replace;
 mod unowned;
@@ -25,8 +25,8 @@ use crate::resp::{Args, Reply};
 use crate::value::Digest;
 
 use super::{Caller, Delivery, Host, ShardMessage, WaiterId};
-use agree::{agree, check_looks};
-use author::{Author, words};
+use compare::{check_key_listings, replies_match};
+use generator::{Generator, words};
 use node::Node;
 
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -39,7 +39,7 @@ const GROUP: usize = 8;
 const GROUP_DB: u8 = 5;
 
 /// Keys that are made one after the other, each by a command of its own, in a database of theirs.
-const ROW_DB: u8 = 6;
+const SEQUENCE_DB: u8 = 6;
 
 /// What is done with a command's reply.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,13 +52,13 @@ enum Check {
     Each(Vec<Check>),
     /// As many elements, drawn at random: reads of two nodes do not draw the same.
     Count,
-    /// One of so many parts of what the next [`Check::Whole`] answers.
+    /// One of so many parts of what the next [`Check::AllKeys`] answers.
     Scan,
-    /// One of the keys that the next [`Check::Whole`] answers.
+    /// One of the keys that the next [`Check::AllKeys`] answers.
     Key,
-    Whole,
+    AllKeys,
     /// The count of keys made so far.
-    RowLength,
+    SequenceLength,
 }
 
 struct Script {
@@ -66,7 +66,7 @@ struct Script {
     deliveries: Vec<Arc<Delivery>>,
     checks: BTreeMap<u64, Check>,
     /// Which command made the row's key so many.
-    row: Vec<u64>,
+    sequence: Vec<u64>,
 }
 
 /// Replies by the number of their command, with the time they came; and digests.
@@ -78,19 +78,19 @@ struct Replies(
 );
 
 /// Where one shard's replies and messages go.
-struct Desk<'d> {
+struct TestHost<'d> {
     shard: usize,
     time: usize,
     replies: &'d mut Replies,
     /// Messages under way, by sender and receiver.
-    wires: &'d mut [Vec<VecDeque<ShardMessage>>],
+    channels: &'d mut [Vec<VecDeque<ShardMessage>>],
     /// Commands that the turn still has room for.
-    room: usize,
+    budget: usize,
 }
 
-impl Listener for Desk<'_> {}
+impl Listener for TestHost<'_> {}
 
-impl Host for Desk<'_> {
+impl Host for TestHost<'_> {
     fn reply(&mut self, _origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut bytes = Vec::new();
         write(&mut bytes);
@@ -98,32 +98,32 @@ impl Host for Desk<'_> {
         assert!(before.is_none(), "{} answered twice", caller.client);
     }
 
-    fn waits(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
+    fn blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
         true
     }
 
-    fn wrote(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
+    fn served_at(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _asked: (usize, u64), _did: bool) {}
+    fn unblocked(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
         assert_ne!(shard, self.shard, "a shard tells itself nothing");
-        self.wires[self.shard][shard].push_back(message);
+        self.channels[self.shard][shard].push_back(message);
     }
 
     fn digested(&mut self, index: u64, _slice: OrderSlice, digest: Digest, _us: u64) {
         *self.replies.1.entry(index).or_default() += digest;
     }
 
-    fn is_turn_over(&self) -> bool {
-        self.room == 0
+    fn should_yield(&self) -> bool {
+        self.budget == 0
     }
 
     fn time(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
-        Timing::begin(true, &mut 0)
+        Timing::start(true, &mut 0)
     }
 
-    fn ran(
+    fn record_command(
         &mut self,
         _spec: &Spec,
         _args: Args<'_>,
@@ -131,7 +131,7 @@ impl Host for Desk<'_> {
         _timing: Timing,
         _reply: &Reply<'_>,
     ) {
-        self.room = self.room.saturating_sub(1);
+        self.budget = self.budget.saturating_sub(1);
     }
 }
 
@@ -145,7 +145,7 @@ fn show(bytes: &[u8]) -> String {
 
 /// Runs the script on `shards`, which come to the replies and the digest of the one that ran it
 /// for reference.
-fn run_as_one(
+fn run_and_compare(
     seed: u64,
     shards: usize,
     script: &Script,
@@ -158,23 +158,23 @@ fn run_as_one(
     for (number, check) in &script.checks {
         let (one, many) = (&reference.0[number].1, &node.replies.0[number].1);
         assert!(
-            agree(check, one, many),
+            replies_match(check, one, many),
             "command {number}: {} for reference, {} on {shards} shards",
             show(one),
             show(many)
         );
     }
-    node.check_row(script);
+    node.check_sequence(script);
     assert_eq!(node.digest(), digest, "same log, same digest");
     node
 }
 
 fn run_seed(seed: u64, shards: usize) {
-    let (script, reference, digest) = Author::new(seed, shards).script();
-    let node = run_as_one(seed, shards, &script, &reference, digest);
+    let (script, reference, digest) = Generator::new(seed, shards).script();
+    let node = run_and_compare(seed, shards, &script, &reference, digest);
     assert!(!reference.1.is_empty(), "digests on the way");
     assert_eq!(reference.1, node.replies.1, "the same digests on the way");
-    check_looks(&script, &node.replies);
+    check_key_listings(&script, &node.replies);
 }
 
 fn run_seeds(seeds: Range<u64>, shards: [usize; 3], run_seed: fn(u64, usize)) {
@@ -190,13 +190,13 @@ fn run_seeds(seeds: Range<u64>, shards: [usize; 3], run_seed: fn(u64, usize)) {
 }
 
 #[test]
-fn shards_in_any_order_do_what_one_shard_does() {
+fn interleaved_shards_match_a_single_shard() {
     run_seeds(0..40, [2, 4, 8], run_seed);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn shards_in_any_order_do_what_one_shard_does_at_length() {
+fn interleaved_shards_match_a_single_shard_at_length() {
     run_seeds(1000..20_000, [2, 4, 8], run_seed);
 }
 
@@ -204,7 +204,7 @@ fn shards_in_any_order_do_what_one_shard_does_at_length() {
 #[should_panic(expected = "of the group")]
 fn without_fences_a_reader_sees_half_a_command() {
     for seed in 0..200 {
-        let (script, ..) = Author::new(seed, 4).script();
+        let (script, ..) = Generator::new(seed, 4).script();
         let mut node = Node::new(seed, 4);
         node.drop_fences();
         node.run(&script);
@@ -212,20 +212,20 @@ fn without_fences_a_reader_sees_half_a_command() {
 }
 
 #[test]
-fn a_sort_finds_its_patterns_keys_on_every_shard() {
-    let mut author = Author::new(1, 4);
+fn sort_resolves_pattern_keys_on_every_shard() {
+    let mut generator = Generator::new(1, 4);
     for line in [
         "MSET w1 3 w2 2 w3 1 v1 c v2 b v3 a",
         "RPUSH a 1 2 3",
         "SORT a BY w* GET v* STORE b",
         "LRANGE b 0 -1",
     ] {
-        author.push(0, &words(line));
+        generator.push(0, &words(line));
     }
-    author.end_part(0..author.payload.len());
-    author.end_delivery();
-    let (script, reference, digest) = author.end();
-    let node = run_as_one(1, 4, &script, &reference, digest);
+    generator.end_part(0..generator.payload.len());
+    generator.end_delivery();
+    let (script, reference, digest) = generator.end();
+    let node = run_and_compare(1, 4, &script, &reference, digest);
     let stored = &node.replies.0[&4].1;
     assert_eq!(show(stored), "*3 $1 a $1 b $1 c ");
 }

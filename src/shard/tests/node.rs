@@ -6,33 +6,35 @@ use std::sync::Arc;
 use crate::command::{Rng, by_name, mutation};
 use crate::layout::Layout;
 use crate::resp::Protocol;
-use crate::shard::{Caller, Captured, Delivery, Fences, Router, Routing, Shard, ShardMessage};
+use crate::shard::{Caller, CaptureStep, Delivery, Fences, Router, Routing, Shard, ShardMessage};
 use crate::slot::{ShardSet, shard_of, slot_of};
 use crate::value::Digest;
 
-use super::{Check, DIRECT, Desk, GROUP, GROUP_DB, NOW_MS, ROW_DB, Replies, Script, group_key};
+use super::{
+    Check, DIRECT, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key,
+};
 
 /// A reader that asks for one key after the other, the next when it knows the last.
 #[derive(Default)]
 struct Reader {
     /// Number of the read under way, and what it asks for.
-    asked: Option<(u64, usize)>,
+    in_flight: Option<(u64, usize)>,
     /// No older state of the group may be seen from here on.
     epoch: u64,
 }
 
 /// A look for a key of the row: which one, when it was asked for, whether it was there.
-struct Look {
+struct Probe {
     number: u64,
-    place: usize,
-    asked: usize,
+    index: usize,
+    sent_at: usize,
 }
 
 /// Several shards at work.
 pub(super) struct Node {
     rng: Rng,
     pub(super) shards: Vec<Shard>,
-    wires: Vec<Vec<VecDeque<ShardMessage>>>,
+    channels: Vec<Vec<VecDeque<ShardMessage>>>,
     pub(super) replies: Replies,
     /// Next delivery of each shard.
     next: Vec<usize>,
@@ -41,7 +43,7 @@ pub(super) struct Node {
     published: Vec<ShardSet>,
     time: usize,
     readers: Vec<Reader>,
-    looks: Vec<Look>,
+    probes: Vec<Probe>,
     direct: u64,
 }
 
@@ -58,14 +60,14 @@ impl Node {
             shards: (0..shards).map(shard).collect(),
             router: Router::new(shards, fences),
             published: Vec::new(),
-            wires: (0..shards)
+            channels: (0..shards)
                 .map(|_| (0..shards).map(|_| VecDeque::new()).collect())
                 .collect(),
             replies: Replies::default(),
             next: vec![0; shards],
             time: 0,
             readers: (0..3).map(|_| Reader::default()).collect(),
-            looks: Vec::new(),
+            probes: Vec::new(),
             direct: DIRECT,
         }
     }
@@ -79,16 +81,16 @@ impl Node {
         sum
     }
 
-    fn on<R>(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut Desk<'_>) -> R) -> R {
+    fn on<R>(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut TestHost<'_>) -> R) -> R {
         self.time += 1;
-        let mut desk = Desk {
+        let mut host = TestHost {
             shard,
             time: self.time,
             replies: &mut self.replies,
-            wires: &mut self.wires,
-            room: 1 + self.rng.below(20),
+            channels: &mut self.channels,
+            budget: 1 + self.rng.below(20),
         };
-        act(&mut self.shards[shard], &mut desk)
+        act(&mut self.shards[shard], &mut host)
     }
 
     /// Lets things happen one by one until nothing can any more.
@@ -97,12 +99,12 @@ impl Node {
         // Some shards are slow.
         let pace: Vec<usize> = (0..shards).map(|_| 1 + self.rng.below(6)).collect();
         loop {
-            let behind: Vec<usize> = (0..shards)
+            let lagging: Vec<usize> = (0..shards)
                 .filter(|shard| self.next[*shard] < script.deliveries.len())
                 .collect();
             let mail: Vec<(usize, usize)> = (0..shards)
                 .flat_map(|from| (0..shards).map(move |to| (from, to)))
-                .filter(|(from, to)| !self.wires[*from][*to].is_empty())
+                .filter(|(from, to)| !self.channels[*from][*to].is_empty())
                 .collect();
             let replacing: Vec<usize> = (0..shards)
                 .filter(|shard| self.shards[*shard].is_replacing())
@@ -115,16 +117,16 @@ impl Node {
                 .collect();
             for shard in &capturing {
                 if self.rng.below(4) == 0 {
-                    self.on(*shard, |shard, desk| {
-                        if let Captured::End(result) = shard.capture_turn(300) {
+                    self.on(*shard, |shard, host| {
+                        if let CaptureStep::End(result) = shard.capture_step(300) {
                             result.unwrap();
                         }
                         // Old images may have held deliveries back.
-                        shard.run(desk);
+                        shard.run(host);
                     });
                 }
             }
-            if [&behind, &replacing, &interrupted, &capturing]
+            if [&lagging, &replacing, &interrupted, &capturing]
                 .iter()
                 .all(|none| none.is_empty())
                 && mail.is_empty()
@@ -134,37 +136,37 @@ impl Node {
             match self.rng.below(6) {
                 5 if !interrupted.is_empty() => {
                     let shard = interrupted[self.rng.below(interrupted.len())];
-                    self.on(shard, |shard, desk| shard.run(desk));
+                    self.on(shard, |shard, host| shard.run(host));
                 }
                 4 if !replacing.is_empty() => {
                     let shard = replacing[self.rng.below(replacing.len())];
-                    self.on(shard, |shard, desk| {
-                        shard.replace_turn(NOW_MS, desk);
+                    self.on(shard, |shard, host| {
+                        shard.replace_step(NOW_MS, host);
                     });
                 }
                 0 => {
                     for _ in 0..4 {
-                        self.ask(script);
-                        self.hear();
+                        self.send_read(script);
+                        self.check_reads();
                     }
                 }
-                1 if !behind.is_empty() => {
-                    let shard = behind[self.rng.below(behind.len())];
+                1 if !lagging.is_empty() => {
+                    let shard = lagging[self.rng.below(lagging.len())];
                     if self.rng.below(pace[shard]) == 0 {
                         self.deliver_next(shard, script);
                     }
                 }
                 2.. if !mail.is_empty() => {
                     let (from, to) = mail[self.rng.below(mail.len())];
-                    let message = self.wires[from][to].pop_front().unwrap();
-                    self.on(to, |shard, desk| {
-                        shard.take(message);
-                        shard.go_on(NOW_MS, desk);
+                    let message = self.channels[from][to].pop_front().unwrap();
+                    self.on(to, |shard, host| {
+                        shard.receive(message);
+                        shard.resume(NOW_MS, host);
                     });
                 }
                 _ => {}
             }
-            self.hear();
+            self.check_reads();
         }
     }
 
@@ -181,9 +183,9 @@ impl Node {
             self.published.push(self.router.publish(&delivery, routing));
         }
         if self.published[number].contains(shard) || number + 1 == script.deliveries.len() {
-            self.on(shard, |shard, desk| {
+            self.on(shard, |shard, host| {
                 shard.deliver(delivery);
-                shard.run(desk);
+                shard.run(host);
             });
         }
     }
@@ -197,32 +199,32 @@ impl Node {
     }
 
     /// Gives a shard a delivery that replaces its keyspace, and one turn.
-    pub(super) fn give(&mut self, shard: usize, delivery: Arc<Delivery>) {
-        self.on(shard, |shard, desk| {
+    pub(super) fn deliver(&mut self, shard: usize, delivery: Arc<Delivery>) {
+        self.on(shard, |shard, host| {
             shard.deliver(delivery);
-            shard.run(desk);
-            shard.replace_turn(NOW_MS, desk);
+            shard.run(host);
+            shard.replace_step(NOW_MS, host);
         });
     }
 
     /// Sends a direct read.
-    fn ask(&mut self, script: &Script) {
+    fn send_read(&mut self, script: &Script) {
         self.direct += 1;
         let number = self.direct;
-        if !script.row.is_empty() && self.rng.below(2) == 0 {
-            let place = self.rng.below(script.row.len());
-            let asked = self.time;
-            self.looks.push(Look {
+        if !script.sequence.is_empty() && self.rng.below(2) == 0 {
+            let index = self.rng.below(script.sequence.len());
+            let sent_at = self.time;
+            self.probes.push(Probe {
                 number,
-                place,
-                asked,
+                index,
+                sent_at,
             });
-            return self.read(number, ROW_DB, "exists", &format!("row{place}"));
+            return self.read(number, SEQUENCE_DB, "exists", &format!("row{index}"));
         }
         let reader = self.rng.below(self.readers.len());
-        if self.readers[reader].asked.is_none() {
+        if self.readers[reader].in_flight.is_none() {
             let key = self.rng.below(GROUP);
-            self.readers[reader].asked = Some((number, key));
+            self.readers[reader].in_flight = Some((number, key));
             self.read(number, GROUP_DB, "get", &group_key(key));
         }
     }
@@ -241,21 +243,21 @@ impl Node {
             protocol: Protocol::Resp2,
         };
         let shard = shard_of(slot, self.shards.len());
-        self.on(shard, |shard, desk| {
-            shard.read(0, caller, &bytes, NOW_MS, desk)
+        self.on(shard, |shard, host| {
+            shard.read(0, caller, &bytes, NOW_MS, host)
         });
     }
 
     /// What readers learn must not be older than what they know.
-    fn hear(&mut self) {
+    fn check_reads(&mut self) {
         for reader in &mut self.readers {
-            let Some((number, key)) = reader.asked else {
+            let Some((number, key)) = reader.in_flight else {
                 continue;
             };
             let Some((_, bytes)) = self.replies.0.get(&number) else {
                 continue;
             };
-            reader.asked = None;
+            reader.in_flight = None;
             let seen = if bytes == b"$-1\r\n" {
                 // Gone, at some time from what is known on.
                 reader.epoch | 1
@@ -278,7 +280,7 @@ impl Node {
             assert_eq!(shard.fault(), None);
             assert_eq!(shard.backlog(), 0, "shard {} waits for ever", shard.id());
             assert!(shard.is_free() && shard.held_reads.is_empty());
-            assert!(shard.loans.is_empty() && shard.shares.is_empty());
+            assert!(shard.loans.is_empty() && shard.partial_replies.is_empty());
             assert!(!shard.is_fenced() && shard.results.is_empty());
             assert_eq!(shard.applied(), script.deliveries.last().unwrap().index);
             assert_eq!(shard.catalog(), self.shards[0].catalog());
@@ -290,35 +292,35 @@ impl Node {
             );
         }
         for number in DIRECT + 1..=self.direct {
-            let unused = self.looks.iter().all(|look| look.number != number);
+            let unused = self.probes.iter().all(|probe| probe.number != number);
             assert!(unused || self.replies.0.contains_key(&number));
         }
     }
 
     /// A DBSIZE of the row that counts a key but not a later one: nobody may have missed the first
     /// key after the later one was acknowledged.
-    pub(super) fn check_row(&self, script: &Script) {
+    pub(super) fn check_sequence(&self, script: &Script) {
         let lengths = script
             .checks
             .iter()
-            .filter(|one| *one.1 == Check::RowLength);
+            .filter(|one| *one.1 == Check::SequenceLength);
         for (number, _) in lengths {
             let (_, bytes) = &self.replies.0[number];
             let text = String::from_utf8_lossy(bytes);
             let length: usize = text.trim_matches([':', '\r', '\n']).parse().unwrap();
-            let later = script.row[length..].iter();
+            let later = script.sequence[length..].iter();
             let Some(acknowledged) = later
                 .filter_map(|one| Some(self.replies.0.get(one)?.0))
                 .min()
             else {
                 continue;
             };
-            for look in &self.looks {
-                let missed = self.replies.0[&look.number].1 == b":0\r\n";
+            for probe in &self.probes {
+                let missed = self.replies.0[&probe.number].1 == b":0\r\n";
                 assert!(
-                    !(missed && look.place < length && look.asked > acknowledged),
+                    !(missed && probe.index < length && probe.sent_at > acknowledged),
                     "row {} was missed behind a later one that DBSIZE did not count",
-                    look.place
+                    probe.index
                 );
             }
         }

@@ -1,14 +1,14 @@
 //! Replicas that drop the keys of other groups at different paces agree, and so do their checkpoints.
 
 use crate::checkpoint::{Origin, Store};
-use crate::shard::{Captured, Shard};
+use crate::shard::{CaptureStep, Shard};
 use crate::slot::slot_of;
 use crate::sync::block_on;
 
-use super::author::{Author, words};
-use super::capture::{capturing, digest_of};
+use super::capture::{capture_delivery, digest_of};
+use super::generator::{Generator, words};
 use super::node::Node;
-use super::replace::{replacing, supply};
+use super::replace::{replace_delivery, snapshot_reader};
 use super::{Script, run_seeds};
 
 const KEYS: usize = 6000;
@@ -16,22 +16,22 @@ const KEYS: usize = 6000;
 /// The index of the entry that allows the drop.
 const ALLOWED: usize = 3;
 
-fn log(author: &mut Author, commands: impl IntoIterator<Item = (u8, String)>) {
+fn log(generator: &mut Generator, commands: impl IntoIterator<Item = (u8, String)>) {
     for (db, line) in commands {
-        author.push(db, &words(&line));
+        generator.push(db, &words(&line));
     }
-    author.end_part(0..author.payload.len());
-    author.end_delivery();
+    generator.end_part(0..generator.payload.len());
+    generator.end_delivery();
 }
 
 /// A log that fills three databases, gives half of the slots away, and allows the drop.
-fn allowing(seed: u64, shards: usize) -> Author {
-    let mut author = Author::new(seed, shards);
+fn log_allowing_drop(seed: u64, shards: usize) -> Generator {
+    let mut generator = Generator::new(seed, shards);
     let set = |n: usize| ([0, 1, 15][n % 3], format!("SET key:{n} v"));
-    log(&mut author, (0..KEYS).map(set));
-    log(&mut author, [(0, "__release 8192".into())]);
-    log(&mut author, [(0, "__allowdrop 8192".into())]);
-    author
+    log(&mut generator, (0..KEYS).map(set));
+    log(&mut generator, [(0, "__release 8192".into())]);
+    log(&mut generator, [(0, "__allowdrop 8192".into())]);
+    generator
 }
 
 /// Runs the first `count` deliveries, as far as `node` has not.
@@ -40,7 +40,7 @@ fn run(node: &mut Node, script: &Script, count: usize) {
         shards: script.shards,
         deliveries: script.deliveries[..count].to_vec(),
         checks: script.checks.clone(),
-        row: Vec::new(),
+        sequence: Vec::new(),
     });
 }
 
@@ -61,14 +61,14 @@ fn step(node: &mut Node) {
 
 #[test]
 fn nothing_is_dropped_until_the_log_allows_it() {
-    let (script, ..) = allowing(0, 2).end();
+    let (script, ..) = log_allowing_drop(0, 2).end();
     let mut node = Node::new(0, 2);
     run(&mut node, &script, ALLOWED - 1);
-    assert!(!node.shards.iter_mut().any(Shard::drop_turn));
+    assert!(!node.shards.iter_mut().any(Shard::poll_drop));
     run(&mut node, &script, ALLOWED);
     assert_eq!((keys(&node), node.shards[1].clean_slots()), (KEYS, None));
     while node.shards.iter().any(|one| one.clean_slots().is_none()) {
-        node.shards.iter_mut().for_each(|one| _ = one.drop_turn());
+        node.shards.iter_mut().for_each(|one| _ = one.poll_drop());
     }
     assert_eq!(keys(&node), owned_keys());
 }
@@ -76,17 +76,17 @@ fn nothing_is_dropped_until_the_log_allows_it() {
 #[test]
 fn replicas_agree_however_much_each_has_dropped() {
     run_seeds(0..3, [1, 2, 4], |seed, shards| {
-        let mut author = allowing(seed, shards);
+        let mut generator = log_allowing_drop(seed, shards);
         for round in 0..9 {
             let commands = (0..30).flat_map(|n| {
                 let key = format!("key:{}", round * 90 + n * 3);
                 let script = "return(redis.pcall('append','key:0',redis.pcall('dbsize')))";
                 [format!("APPEND {key} w"), format!("EVAL {script} 1 {key}")]
             });
-            log(&mut author, commands.map(|line| (0, line)));
+            log(&mut generator, commands.map(|line| (0, line)));
         }
-        log(&mut author, [(0, "__dropped 8192".into())]);
-        let (script, reference, digest) = author.end();
+        log(&mut generator, [(0, "__dropped 8192".into())]);
+        let (script, reference, digest) = generator.end();
         let mut node = Node::new(seed, shards);
         for count in ALLOWED..script.deliveries.len() {
             run(&mut node, &script, count);
@@ -106,11 +106,11 @@ fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
     run_seeds(0..2, [1, 2, 4], |seed, shards| {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let mut author = allowing(seed, shards);
+        let mut generator = log_allowing_drop(seed, shards);
         for _ in 0..3 {
-            log(&mut author, [(0, "INCR {b}".into())]);
+            log(&mut generator, [(0, "INCR {b}".into())]);
         }
-        let (script, ..) = author.end();
+        let (script, ..) = generator.end();
         let mut node = Node::new(seed, shards);
         for count in ALLOWED..=script.deliveries.len() {
             run(&mut node, &script, count);
@@ -120,13 +120,13 @@ fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
                 index: last.index,
                 ..Origin::default()
             };
-            let writer = store.begin(origin).unwrap();
-            (0..shards).for_each(|shard| node.give(shard, capturing(&writer, last)));
+            let writer = store.start(origin).unwrap();
+            (0..shards).for_each(|shard| node.deliver(shard, capture_delivery(&writer, last)));
             step(&mut node);
             assert_ne!(node.digest(), expected);
             for shard in &mut node.shards {
                 while shard.is_capturing() {
-                    if let Captured::End(result) = shard.capture_turn(4096) {
+                    if let CaptureStep::End(result) = shard.capture_step(4096) {
                         result.unwrap();
                     }
                 }
@@ -138,17 +138,21 @@ fn checkpoints_during_a_drop_have_the_keys_of_their_start() {
 }
 
 #[test]
-fn a_shard_that_is_done_starts_again_with_the_keys_of_a_checkpoint() {
+fn checkpoint_install_restarts_a_finished_drop() {
     run_seeds(0..1, [1, 2, 4], |seed, shards| {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let mut author = allowing(seed, shards);
-        log(&mut author, [(0, "INCR {b}".into())]);
-        let image = author.image();
-        log(&mut author, [(0, "__dropped 8192".into())]);
-        let (mut script, _, digest) = author.end();
+        let mut generator = log_allowing_drop(seed, shards);
+        log(&mut generator, [(0, "INCR {b}".into())]);
+        let image = generator.image();
+        log(&mut generator, [(0, "__dropped 8192".into())]);
+        let (mut script, _, digest) = generator.end();
         let missed = &mut script.deliveries[ALLOWED];
-        *missed = replacing(missed.id, missed.index, supply(&store, image, shards));
+        *missed = replace_delivery(
+            missed.id,
+            missed.index,
+            snapshot_reader(&store, image, shards),
+        );
         let mut node = Node::new(seed, shards);
         run(&mut node, &script, ALLOWED);
         while keys(&node) > owned_keys() {

@@ -9,34 +9,36 @@ use crate::command::{Listener, Rng, Spec, by_name, mutation};
 use crate::keyspace::OrderSlice;
 use crate::metrics::Timing;
 use crate::resp::{Args, Error, Protocol, Reply};
-use crate::shard::{Caller, Delivery, Ending, Host, Local, Part, Shard, ShardMessage, WaiterId};
+use crate::shard::{
+    BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMessage, UnblockReason, WaiterId,
+};
 use crate::value::{Digest, ValueRef};
 
-use super::author::{slot_in_log, words};
+use super::generator::{slot_in_log, words};
 use super::{NOW_MS, run_seeds};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}d", "e", "f"];
 
 /// What the clients of one node see.
 #[derive(Default)]
-struct Hall {
+struct NodeIo {
     replies: HashMap<u64, Vec<u8>>,
     /// Who waits, and with which shard.
     waiting: BTreeMap<u64, (usize, WaiterId)>,
-    wires: Vec<Vec<VecDeque<ShardMessage>>>,
+    channels: Vec<Vec<VecDeque<ShardMessage>>>,
 }
 
 /// The hall as one shard reaches it.
-struct Door<'h> {
-    hall: &'h mut Hall,
+struct WaitHost<'h> {
+    io: &'h mut NodeIo,
     shard: usize,
     /// Commands that the turn still has room for.
-    room: usize,
+    budget: usize,
 }
 
-impl Listener for Door<'_> {}
+impl Listener for WaitHost<'_> {}
 
-impl Host for Door<'_> {
+impl Host for WaitHost<'_> {
     fn reply(&mut self, _origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         assert!(
             caller.waiter().is_none(),
@@ -44,55 +46,59 @@ impl Host for Door<'_> {
         );
         let mut bytes = Vec::new();
         write(&mut bytes);
-        self.hall.waiting.remove(&caller.client);
-        let before = self.hall.replies.insert(caller.client, bytes);
+        self.io.waiting.remove(&caller.client);
+        let before = self.io.replies.insert(caller.client, bytes);
         assert!(before.is_none(), "{} is answered twice", caller.client);
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
         assert_ne!(shard, self.shard, "a shard tells itself nothing");
-        self.hall.wires[self.shard][shard].push_back(message);
+        self.io.channels[self.shard][shard].push_back(message);
     }
 
     fn digested(&mut self, _index: u64, _slice: OrderSlice, _digest: Digest, _us: u64) {}
 
-    fn is_turn_over(&self) -> bool {
-        self.room == 0
+    fn should_yield(&self) -> bool {
+        self.budget == 0
     }
 
     fn time(&mut self, _spec: &Spec, _args: Args<'_>) -> Timing {
-        Timing::begin(true, &mut 0)
+        Timing::start(true, &mut 0)
     }
 
-    fn ran(&mut self, _: &Spec, _: Args<'_>, _: Option<&Caller>, _: Timing, _: &Reply<'_>) {
-        self.room = self.room.saturating_sub(1);
+    fn record_command(
+        &mut self,
+        _: &Spec,
+        _: Args<'_>,
+        _: Option<&Caller>,
+        _: Timing,
+        _: &Reply<'_>,
+    ) {
+        self.budget = self.budget.saturating_sub(1);
     }
 
-    fn waits(&mut self, _: usize, caller: &Caller, waiter: WaiterId, _: bool) -> bool {
-        let before = self
-            .hall
-            .waiting
-            .insert(caller.client, (self.shard, waiter));
+    fn blocked(&mut self, _: usize, caller: &Caller, waiter: WaiterId, _: bool) -> bool {
+        let before = self.io.waiting.insert(caller.client, (self.shard, waiter));
         assert!(before.is_none());
         true
     }
 
-    fn wrote(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
+    fn served_at(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
-    fn unblocked(&mut self, _asked: (usize, u64), _did: bool) {}
+    fn unblocked(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
 }
 
 /// What one core is about to propose.
 #[derive(Default)]
 struct Batch {
     commands: Vec<u8>,
-    local: Local,
+    local: BatchOrigin,
 }
 
 struct Node {
     rng: Rng,
     shards: Vec<Shard>,
-    hall: Hall,
+    io: NodeIo,
     batches: Vec<Batch>,
     stream: Vec<Arc<Delivery>>,
     next: Vec<usize>,
@@ -105,13 +111,13 @@ struct Node {
 
 impl Node {
     fn new(seed: u64, shards: usize) -> Node {
-        let wires = || (0..shards).map(|_| VecDeque::new()).collect();
+        let channels = || (0..shards).map(|_| VecDeque::new()).collect();
         Node {
             rng: Rng::new(seed),
             shards: (0..shards).map(|id| Shard::new(id, shards, 1)).collect(),
-            hall: Hall {
-                wires: (0..shards).map(|_| wires()).collect(),
-                ..Hall::default()
+            io: NodeIo {
+                channels: (0..shards).map(|_| channels()).collect(),
+                ..NodeIo::default()
             },
             batches: (0..shards).map(|_| Batch::default()).collect(),
             stream: Vec::new(),
@@ -122,17 +128,17 @@ impl Node {
         }
     }
 
-    fn on(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut Door<'_>)) {
-        let mut door = Door {
-            hall: &mut self.hall,
+    fn on(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut WaitHost<'_>)) {
+        let mut host = WaitHost {
+            io: &mut self.io,
             shard,
-            room: 1 + self.rng.below(6),
+            budget: 1 + self.rng.below(6),
         };
-        act(&mut self.shards[shard], &mut door);
+        act(&mut self.shards[shard], &mut host);
     }
 
     /// A client asks for something.
-    fn ask(&mut self) {
+    fn send_request(&mut self) {
         let mut key = || KEYS[self.rng.below(KEYS.len())];
         let (one, other) = (key(), key());
         let line = match self.rng.below(12) {
@@ -175,29 +181,31 @@ impl Node {
     }
 
     /// The shards propose what runs for those that were called. Some of it is refused.
-    fn propose_calls(&mut self, is_paused: bool) {
+    fn propose_retries(&mut self, is_paused: bool) {
         for shard in 0..self.shards.len() {
-            while let Some(call) = self.shards[shard].next_call(is_paused) {
+            while let Some(retry) = self.shards[shard].next_retry(is_paused) {
                 let error = Error::fixed("UNCERTAIN");
                 match self.rng.below(8) {
-                    0 => self.on(shard, |one, door| one.call_refused(call.waiter, None, door)),
+                    0 => self.on(shard, |one, host| {
+                        one.retry_rejected(retry.waiter, None, host)
+                    }),
                     1 => {
-                        self.on(shard, |one, door| {
-                            one.call_refused(call.waiter, Some(error), door);
+                        self.on(shard, |one, host| {
+                            one.retry_rejected(retry.waiter, Some(error), host);
                         });
                         // It is in the log all the same, and nobody here knows it.
-                        let commands = call.command.to_vec();
-                        let local = Local::default();
+                        let commands = retry.command.to_vec();
+                        let local = BatchOrigin::default();
                         self.unknown += 1;
                         self.log(vec![(commands, local)], false);
                     }
                     _ => {
                         let batch = &mut self.batches[shard];
-                        batch.commands.extend_from_slice(&call.command);
-                        batch.local.callers.push(call.caller.for_waiter(
-                            call.waiter,
+                        batch.commands.extend_from_slice(&retry.command);
+                        batch.local.callers.push(retry.caller.for_waiter(
+                            retry.waiter,
                             shard,
-                            call.is_read,
+                            retry.is_read,
                         ));
                     }
                 }
@@ -216,7 +224,7 @@ impl Node {
         self.log(parts.collect(), true);
     }
 
-    fn log(&mut self, batches: Vec<(Vec<u8>, Local)>, known: bool) {
+    fn log(&mut self, batches: Vec<(Vec<u8>, BatchOrigin)>, known: bool) {
         let (mut payload, mut parts) = (Vec::new(), Vec::new());
         for (commands, local) in batches {
             let start = payload.len();
@@ -242,48 +250,48 @@ impl Node {
 
     /// A client that waits leaves, or its time is over.
     fn end_one(&mut self) {
-        let waiting: Vec<_> = self.hall.waiting.values().copied().collect();
+        let waiting: Vec<_> = self.io.waiting.values().copied().collect();
         if !waiting.is_empty() {
             let (shard, waiter) = waiting[self.rng.below(waiting.len())];
-            let ending = match self.rng.below(3) {
-                0 => Ending::Left,
-                1 => Ending::TimedOut,
-                _ => Ending::Unblocked(true, (0, 0)),
+            let reason = match self.rng.below(3) {
+                0 => UnblockReason::Disconnected,
+                1 => UnblockReason::TimedOut,
+                _ => UnblockReason::Unblocked(true, (0, 0)),
             };
-            self.on(shard, |one, door| one.end_wait(waiter, ending, door));
+            self.on(shard, |one, host| one.end_wait(waiter, reason, host));
         }
     }
 
     /// One thing happens somewhere. Answers whether anything could.
     fn step(&mut self) -> bool {
         let shards = self.shards.len();
-        let behind = (0..shards).filter(|shard| self.next[*shard] < self.stream.len());
-        let mut things: Vec<(usize, Option<usize>)> = behind.map(|shard| (shard, None)).collect();
+        let lagging = (0..shards).filter(|shard| self.next[*shard] < self.stream.len());
+        let mut steps: Vec<(usize, Option<usize>)> = lagging.map(|shard| (shard, None)).collect();
         for from in 0..shards {
-            let mail = (0..shards).filter(|to| !self.hall.wires[from][*to].is_empty());
-            things.extend(mail.map(|to| (to, Some(from))));
+            let mail = (0..shards).filter(|to| !self.io.channels[from][*to].is_empty());
+            steps.extend(mail.map(|to| (to, Some(from))));
         }
         let stopped = (0..shards).filter(|shard| self.shards[*shard].is_interrupted());
-        things.extend(stopped.map(|shard| (shard, Some(shard))));
-        if things.is_empty() {
+        steps.extend(stopped.map(|shard| (shard, Some(shard))));
+        if steps.is_empty() {
             return false;
         }
-        let (shard, from) = things[self.rng.below(things.len())];
+        let (shard, from) = steps[self.rng.below(steps.len())];
         match from {
             None => {
                 let delivery = self.stream[self.next[shard]].clone();
                 self.next[shard] += 1;
-                self.on(shard, |one, door| {
+                self.on(shard, |one, host| {
                     one.deliver(delivery);
-                    one.run(door);
+                    one.run(host);
                 });
             }
-            Some(from) if from == shard => self.on(shard, |one, door| one.run(door)),
+            Some(from) if from == shard => self.on(shard, |one, host| one.run(host)),
             Some(from) => {
-                let message = self.hall.wires[from][shard].pop_front().unwrap();
-                self.on(shard, |one, door| {
-                    one.take(message);
-                    one.go_on(NOW_MS, door);
+                let message = self.io.channels[from][shard].pop_front().unwrap();
+                self.on(shard, |one, host| {
+                    one.receive(message);
+                    one.resume(NOW_MS, host);
                 });
             }
         }
@@ -291,10 +299,10 @@ impl Node {
     }
 
     /// Lets everything happen that can.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             while self.step() {}
-            self.propose_calls(false);
+            self.propose_retries(false);
             if self
                 .batches
                 .iter()
@@ -330,8 +338,8 @@ impl Node {
     fn check(&self) {
         let (lengths, mut seen) = self.lists();
         for (client, words) in &self.requests {
-            if !self.hall.waiting.contains_key(client) {
-                let reply = self.hall.replies.get(client);
+            if !self.io.waiting.contains_key(client) {
+                let reply = self.io.replies.get(client);
                 let reply = reply.unwrap_or_else(|| panic!("{words:?} was not answered"));
                 if words[0].ends_with("POP") {
                     let text = String::from_utf8_lossy(reply);
@@ -360,8 +368,12 @@ impl Node {
             assert!(shard.is_free() && shard.backlog() == 0);
             assert!(shard.waiting.holds.is_empty(), "a reply is held for ever");
         }
-        if self.hall.waiting.is_empty() {
-            assert!(self.shards.iter().all(|shard| shard.waits() == (0, 0)));
+        if self.io.waiting.is_empty() {
+            assert!(
+                self.shards
+                    .iter()
+                    .all(|shard| shard.wait_counts() == (0, 0))
+            );
         }
     }
 }
@@ -371,30 +383,30 @@ fn run_seed(seed: u64, shards: usize) {
     for round in 0..4 {
         for _ in 0..200 {
             match node.rng.below(10) {
-                0..2 => node.ask(),
-                2 => node.propose_calls(round == 2),
+                0..2 => node.send_request(),
+                2 => node.propose_retries(round == 2),
                 3 => node.log_batches(),
                 4 if round > 0 && node.rng.below(4) == 0 => node.end_one(),
                 _ => drop(node.step()),
             }
         }
-        node.settle();
+        node.run_until_idle();
         node.check();
     }
-    while !node.hall.waiting.is_empty() {
+    while !node.io.waiting.is_empty() {
         node.end_one();
-        node.settle();
+        node.run_until_idle();
     }
     node.check();
 }
 
 #[test]
-fn nobody_waits_in_vain() {
+fn blocked_clients_miss_no_wakeup() {
     run_seeds(0..60, [1, 2, 5], run_seed);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn nobody_waits_in_vain_at_length() {
+fn blocked_clients_miss_no_wakeup_at_length() {
     run_seeds(1000..20_000, [1, 2, 5], run_seed);
 }

@@ -25,11 +25,11 @@
 //!   `BLMOVE`s has moved on before whoever set it off hears of it. Waiters of other nodes are not waited for.
 //! - Where nobody waits, a command costs one test more.
 //!
-//! Here is what a shard knows of them. What it does: `shard/wait.rs` where commands run, `shard/call.rs` in
+//! Here is what a shard knows of them. What it does: `blocking.rs` where commands run, `wakeup.rs` in
 //! between. Not done here: proposing (`node/request/blocking.rs`).
 
 mod holds;
-mod lines;
+mod queues;
 mod waiters;
 
 use std::sync::Arc;
@@ -38,33 +38,33 @@ use crate::command::Spec;
 
 use super::delivery::{CommandId, WaiterId};
 
-pub use holds::{Answer, Holds, Then};
-pub use lines::{Lines, Wake};
-pub use waiters::{Call, DEMOTED, Ending, Stage, Waiter, Waiters};
+pub use holds::{HeldReply, Holds, OnRelease};
+pub use queues::{WaitQueues, Wake};
+pub use waiters::{DEMOTED, UnblockReason, Waiter, WaiterRetry, WaiterStage, Waiters};
 
 /// A database and a key.
 pub type Key = (u8, Vec<u8>);
 
 /// What a shard knows of those who wait.
 #[derive(Default)]
-pub struct Waiting {
-    pub lines: Lines,
+pub struct WaitState {
+    pub queues: WaitQueues,
     /// Those whose home is here.
     pub waiters: Waiters,
     pub holds: Holds,
     /// What other shards told, until the next chance to act on it.
-    pub news: Vec<News>,
+    pub inbox: Vec<WaitMessage>,
     /// Keys to be looked at that were lent when it was time for that.
-    pub unseen: Vec<Key>,
+    pub unchecked: Vec<Key>,
     /// Shards that lent their keys to the command that runs now, and whether somebody waits there.
     pub lenders: Vec<(usize, bool)>,
     /// What they are to be told.
-    pub word: Option<Arc<Word>>,
+    pub update: Option<Arc<WaitUpdate>>,
 }
 
 /// What may serve somebody who waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ready {
+pub enum ReadyKeys {
     Key(u8, Vec<u8>),
     /// Any key of it.
     Database(u8),
@@ -72,83 +72,83 @@ pub enum Ready {
 
 /// A command whose reply waits for those that it called: where it ran, and its place.
 #[derive(Debug, Clone, Copy)]
-pub struct Cause {
+pub struct HoldId {
     pub shard: usize,
     pub id: CommandId,
 }
 
 /// A waiter's place in the lines of its keys.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct WaiterPosition {
     pub waiter: WaiterId,
     pub home: usize,
     pub spec: &'static Spec,
     pub keys: Arc<[Key]>,
-    /// Which line it is, see [`Waits::line`](crate::command::Waits::line).
-    pub line: Arc<[u8]>,
+    /// Which line it is, see [`Waits::queue`](crate::command::Waits::queue).
+    pub queue_name: Arc<[u8]>,
     /// It claims pending entries that are idle for so long.
     pub min_idle_ms: Option<u64>,
     /// It stands there, and is not called; else it leaves.
-    pub stands: bool,
+    pub is_queued: bool,
 }
 
 /// What a command tells the shards whose keys it had on loan.
 #[derive(Debug, Default)]
-pub struct Word {
-    pub place: Option<Place>,
+pub struct WaitUpdate {
+    pub position: Option<WaiterPosition>,
     /// What it changed.
-    pub ready: Vec<Ready>,
+    pub ready: Vec<ReadyKeys>,
     /// Waits until all that are called for this have been answered.
-    pub cause: Option<Cause>,
+    pub hold: Option<HoldId>,
 }
 
 /// What shards tell each other of those who wait.
 #[derive(Debug)]
-pub enum News {
-    Word(Arc<Word>),
+pub enum WaitMessage {
+    Update(Arc<WaitUpdate>),
     /// A waiter leaves the lines.
-    Leaves(Place),
+    Dequeue(WaiterPosition),
     /// To its home: a waiter is called.
-    Call(WaiterId, Wake, Option<Cause>),
+    Wake(WaiterId, Wake, Option<HoldId>),
     /// All that the sender called for the command with this place have been answered.
-    Calm(CommandId),
+    ReleaseHold(CommandId),
 }
 
-impl Waiting {
+impl WaitState {
     /// Whether somebody may wait for what a command changes.
     #[inline]
-    pub fn is_anybody(&self) -> bool {
-        !self.lines.is_empty() || self.lenders.iter().any(|lender| lender.1)
+    pub fn may_have_waiters(&self) -> bool {
+        !self.queues.is_empty() || self.lenders.iter().any(|lender| lender.1)
     }
 
     /// Whether a consumer of a group may wait for a key of the command that runs next.
     pub fn may_have_group_readers(&self) -> bool {
-        self.lines.has_group_readers() || self.lenders.iter().any(|lender| lender.1)
+        self.queues.has_group_readers() || self.lenders.iter().any(|lender| lender.1)
     }
 
     /// Whether somebody waits for a key of this shard.
-    pub fn is_awaited(&self) -> bool {
-        !self.lines.is_empty()
+    pub fn has_waiters(&self) -> bool {
+        !self.queues.is_empty()
     }
 
     /// The command that runs next has keys of these shards on loan; somebody may wait there.
-    pub fn borrow(&mut self, lenders: Vec<(usize, bool)>) {
+    pub fn set_lenders(&mut self, lenders: Vec<(usize, bool)>) {
         self.lenders = lenders;
     }
 
     /// What they are to be told behind it.
-    pub fn take_word(&mut self) -> Option<Arc<Word>> {
+    pub fn take_update(&mut self) -> Option<Arc<WaitUpdate>> {
         self.lenders.clear();
-        self.word.take()
+        self.update.take()
     }
 
-    /// Keys are home, with this word. It counts from here on, see `take_news`.
-    pub fn hear(&mut self, word: Option<Arc<Word>>) {
-        self.news.extend(word.map(News::Word));
+    /// Keys are home, with this word. It counts from here on, see `handle_wait_messages`.
+    pub fn receive_update(&mut self, update: Option<Arc<WaitUpdate>>) {
+        self.inbox.extend(update.map(WaitMessage::Update));
     }
 
     /// Takes what another shard told.
-    pub fn take(&mut self, news: News) {
-        self.news.push(news);
+    pub fn receive(&mut self, message: WaitMessage) {
+        self.inbox.push(message);
     }
 }

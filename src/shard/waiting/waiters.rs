@@ -9,7 +9,7 @@ use crate::resp::{Error, Reply};
 use crate::shard::delivery::{Caller, WaiterId};
 use crate::slot::Placement;
 
-use super::{Cause, Key, Place};
+use super::{HoldId, Key, WaiterPosition};
 
 /// A client that waits.
 pub struct Waiter {
@@ -19,45 +19,45 @@ pub struct Waiter {
     /// What runs again, as a mutation.
     pub command: Arc<[u8]>,
     pub keys: Arc<[Key]>,
-    pub line: Arc<[u8]>,
-    /// See [`Place::min_idle_ms`].
+    pub queue_name: Arc<[u8]>,
+    /// See [`WaiterPosition::min_idle_ms`].
     pub min_idle_ms: Option<u64>,
     /// The cluster followed no other server then. If it begins to, the wait ends.
-    pub began_on_primary: bool,
+    pub started_on_primary: bool,
     /// Level of what is written for it; `None`: the server's.
     pub level: Option<Durability>,
     /// On the steady clock; `None`: for ever.
-    pub until_ms: Option<u64>,
+    pub deadline_ms: Option<u64>,
     /// When its command may find something though no key has changed, on the steady clock.
-    pub ripe_ms: Option<u64>,
-    pub stage: Stage,
+    pub retry_at_ms: Option<u64>,
+    pub stage: WaiterStage,
     /// Who waits until this one is answered, or waits on.
-    pub causes: Vec<Cause>,
+    pub holds: Vec<HoldId>,
     /// Its wait ends in this way as soon as its command has come back.
-    pub ending: Option<Ending>,
+    pub unblock_reason: Option<UnblockReason>,
     /// Runs of its command that every voter was to have on its disk, less those of which it was told how that
     /// ended: a shard may be behind.
     pub unconfirmed: isize,
     /// Why one of them may not be there.
-    pub not_everywhere: Option<Error>,
+    pub ack_error: Option<Error>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
-    Waits,
+pub enum WaiterStage {
+    Blocked,
     /// Its command is to be proposed.
-    Called,
-    UnderWay,
+    Woken,
+    InFlight,
 }
 
 /// How a wait ends without a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
+pub enum UnblockReason {
     TimedOut,
     /// `CLIENT UNBLOCK`: whether with an error, who asked and under which number.
     Unblocked(bool, (usize, u64)),
     /// The client leaves, and hears nothing more.
-    Left,
+    Disconnected,
     /// Its command cannot be carried out, or nobody knows whether it was.
     Failed(Error),
     /// Another group serves its keys now.
@@ -72,41 +72,45 @@ pub const DEMOTED: Error = Error::fixed(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
 );
 
-impl Ending {
+impl UnblockReason {
     /// What the client is told.
     pub fn reply(&self) -> Option<Reply<'static>> {
         match self {
-            Ending::TimedOut | Ending::Unblocked(false, _) => Some(Reply::NullArray),
-            Ending::Unblocked(true, _) => Some(Reply::Error(UNBLOCKED)),
-            Ending::Failed(error) => Some(Reply::Error(error.clone())),
-            Ending::Left | Ending::Moved(_) => None,
+            UnblockReason::TimedOut | UnblockReason::Unblocked(false, _) => Some(Reply::NullArray),
+            UnblockReason::Unblocked(true, _) => Some(Reply::Error(UNBLOCKED)),
+            UnblockReason::Failed(error) => Some(Reply::Error(error.clone())),
+            UnblockReason::Disconnected | UnblockReason::Moved(_) => None,
         }
     }
 }
 
 impl Waiter {
     /// Its place in the lines, which it takes or leaves.
-    pub fn place(&self, waiter: WaiterId, home: usize, stands: bool) -> Place {
-        Place {
+    pub fn position(&self, waiter: WaiterId, home: usize, is_queued: bool) -> WaiterPosition {
+        WaiterPosition {
             waiter,
             home,
             spec: self.spec,
             keys: self.keys.clone(),
-            line: self.line.clone(),
+            queue_name: self.queue_name.clone(),
             min_idle_ms: self.min_idle_ms,
-            stands,
+            is_queued,
         }
     }
 
     /// How its wait ends now that its command has come back with nothing, if it does.
-    pub fn ending(&mut self, now_ms: u64) -> Option<Ending> {
-        let is_late = self.until_ms.is_some_and(|until_ms| until_ms <= now_ms);
-        self.ending.take().or(is_late.then_some(Ending::TimedOut))
+    pub fn take_unblock_reason(&mut self, now_ms: u64) -> Option<UnblockReason> {
+        let timed_out = self
+            .deadline_ms
+            .is_some_and(|deadline_ms| deadline_ms <= now_ms);
+        self.unblock_reason
+            .take()
+            .or(timed_out.then_some(UnblockReason::TimedOut))
     }
 }
 
 /// The command of a waiter that was called, to be proposed.
-pub struct Call {
+pub struct WaiterRetry {
     pub waiter: WaiterId,
     /// Its client.
     pub caller: Caller,
@@ -121,22 +125,24 @@ pub struct Call {
 pub struct Waiters {
     all: HashMap<WaiterId, Waiter>,
     /// Those that do not wait for ever, by the end of their time.
-    due: BTreeSet<(u64, WaiterId)>,
+    deadlines: BTreeSet<(u64, WaiterId)>,
     /// Those whose command is to run again at a certain time.
-    ripe: BTreeSet<(u64, WaiterId)>,
+    retry_timers: BTreeSet<(u64, WaiterId)>,
     /// To be proposed, in this order. Some may have left, or were proposed.
-    called: VecDeque<WaiterId>,
+    woken: VecDeque<WaiterId>,
     /// To be proposed before those once clients are not paused any more.
     postponed: VecDeque<WaiterId>,
-    /// Whether one was added that [`Waiter::began_on_primary`], since [`Waiters::take_demoted`].
+    /// Whether one was added that [`Waiter::started_on_primary`], since [`Waiters::take_demoted`].
     any_on_primary: bool,
 }
 
 impl Waiters {
     pub fn add(&mut self, id: WaiterId, waiter: Waiter) {
-        self.due.extend(waiter.until_ms.map(|until| (until, id)));
-        self.ripe.extend(waiter.ripe_ms.map(|ripe| (ripe, id)));
-        self.any_on_primary |= waiter.began_on_primary;
+        self.deadlines
+            .extend(waiter.deadline_ms.map(|until| (until, id)));
+        self.retry_timers
+            .extend(waiter.retry_at_ms.map(|retry| (retry, id)));
+        self.any_on_primary |= waiter.started_on_primary;
         self.all.insert(id, waiter);
     }
 
@@ -148,23 +154,25 @@ impl Waiters {
     /// Those that began to wait before the cluster followed another server.
     pub fn take_demoted(&mut self) -> Vec<WaiterId> {
         self.any_on_primary = false;
-        let demoted = self.all.iter().filter(|(_, one)| one.began_on_primary);
+        let demoted = self.all.iter().filter(|(_, one)| one.started_on_primary);
         demoted.map(|(id, _)| *id).collect()
     }
 
     /// If the next run of a waiter's command finds nothing, the wait ends with this error.
     pub fn fail_if_unserved(&mut self, id: WaiterId, error: Error) {
         if let Some(waiter) = self.all.get_mut(&id) {
-            waiter.ending.get_or_insert(Ending::Failed(error));
+            waiter
+                .unblock_reason
+                .get_or_insert(UnblockReason::Failed(error));
         }
     }
 
     /// Has the command of a waiter run again at this time at the latest.
-    pub fn hasten(&mut self, id: WaiterId, ripe_ms: u64) {
-        let before = self.all.get(&id).and_then(|waiter| waiter.ripe_ms);
-        self.set_ripe(
+    pub fn retry_by(&mut self, id: WaiterId, retry_at_ms: u64) {
+        let before = self.all.get(&id).and_then(|waiter| waiter.retry_at_ms);
+        self.set_retry_timer(
             id,
-            Some(before.map_or(ripe_ms, |before| before.min(ripe_ms))),
+            Some(before.map_or(retry_at_ms, |before| before.min(retry_at_ms))),
         );
     }
 
@@ -178,59 +186,60 @@ impl Waiters {
 
     pub fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.all.remove(&id)?;
-        if let Some(until_ms) = waiter.until_ms {
-            self.due.remove(&(until_ms, id));
+        if let Some(deadline_ms) = waiter.deadline_ms {
+            self.deadlines.remove(&(deadline_ms, id));
         }
-        if let Some(ripe_ms) = waiter.ripe_ms {
-            self.ripe.remove(&(ripe_ms, id));
+        if let Some(retry_at_ms) = waiter.retry_at_ms {
+            self.retry_timers.remove(&(retry_at_ms, id));
         }
         Some(waiter)
     }
 
     /// Has the command of a waiter run again at this time, and not at the one that was set before.
-    pub fn set_ripe(&mut self, id: WaiterId, ripe_ms: Option<u64>) {
+    pub fn set_retry_timer(&mut self, id: WaiterId, retry_at_ms: Option<u64>) {
         if let Some(waiter) = self.all.get_mut(&id) {
-            let before = std::mem::replace(&mut waiter.ripe_ms, ripe_ms);
+            let before = std::mem::replace(&mut waiter.retry_at_ms, retry_at_ms);
             if let Some(before) = before {
-                self.ripe.remove(&(before, id));
+                self.retry_timers.remove(&(before, id));
             }
-            self.ripe.extend(ripe_ms.map(|ripe| (ripe, id)));
+            self.retry_timers
+                .extend(retry_at_ms.map(|retry| (retry, id)));
         }
     }
 
-    /// Calls a waiter, unless that was done. Answers whether it is there, so that `cause` will be told.
-    pub fn call(&mut self, id: WaiterId, cause: Option<Cause>) -> bool {
+    /// Calls a waiter, unless that was done. Answers whether it is there, so that `hold` will be told.
+    pub fn wake(&mut self, id: WaiterId, hold: Option<HoldId>) -> bool {
         let Some(waiter) = self.all.get_mut(&id) else {
             return false;
         };
-        waiter.causes.extend(cause);
-        if waiter.stage != Stage::UnderWay {
+        waiter.holds.extend(hold);
+        if waiter.stage != WaiterStage::InFlight {
             // Perhaps once more: it may have been postponed when nobody waited for it.
-            waiter.stage = Stage::Called;
-            self.called.push_back(id);
+            waiter.stage = WaiterStage::Woken;
+            self.woken.push_back(id);
         }
         true
     }
 
     /// The next command to be proposed. It is under way from now on. While clients are paused, only what a
     /// command of this node has brought about: it was let in before, and its client waits for that.
-    pub fn next_call(&mut self, is_paused: bool) -> Option<Call> {
+    pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {
         if !is_paused && !self.postponed.is_empty() {
-            self.postponed.append(&mut self.called);
-            std::mem::swap(&mut self.postponed, &mut self.called);
+            self.postponed.append(&mut self.woken);
+            std::mem::swap(&mut self.postponed, &mut self.woken);
         }
         loop {
-            let id = self.called.pop_front()?;
+            let id = self.woken.pop_front()?;
             let waiter = self.all.get_mut(&id);
-            let Some(waiter) = waiter.filter(|waiter| waiter.stage == Stage::Called) else {
+            let Some(waiter) = waiter.filter(|waiter| waiter.stage == WaiterStage::Woken) else {
                 continue;
             };
-            if is_paused && waiter.causes.is_empty() {
+            if is_paused && waiter.holds.is_empty() {
                 self.postponed.push_back(id);
                 continue;
             }
-            waiter.stage = Stage::UnderWay;
-            return Some(Call {
+            waiter.stage = WaiterStage::InFlight;
+            return Some(WaiterRetry {
                 waiter: id,
                 caller: waiter.caller,
                 command: waiter.command.clone(),
@@ -242,29 +251,32 @@ impl Waiters {
 
     /// When the first one's time is over, or its command is to run again, on the steady clock.
     pub fn first_due_ms(&self) -> Option<u64> {
-        let (due, ripe) = (self.due.first(), self.ripe.first());
-        due.into_iter().chain(ripe).map(|first| first.0).min()
+        let (due, retry) = (self.deadlines.first(), self.retry_timers.first());
+        due.into_iter().chain(retry).map(|first| first.0).min()
     }
 
     /// Calls those whose command is to run again by now.
-    pub fn call_ripe(&mut self, now_ms: u64) {
-        while let Some((ripe_ms, id)) = self.ripe.first().copied()
-            && ripe_ms <= now_ms
+    pub fn wake_due(&mut self, now_ms: u64) {
+        while let Some((retry_at_ms, id)) = self.retry_timers.first().copied()
+            && retry_at_ms <= now_ms
         {
-            self.set_ripe(id, None);
-            self.call(id, None);
+            self.set_retry_timer(id, None);
+            self.wake(id, None);
         }
     }
 
     /// Those that do not wait for ever.
     pub fn with_timeout(&self) -> usize {
-        self.due.len()
+        self.deadlines.len()
     }
 
     /// A waiter whose time is over. It is not named a second time.
-    pub fn pop_due(&mut self, now_ms: u64) -> Option<WaiterId> {
-        let is_due = self.due.first().is_some_and(|first| first.0 <= now_ms);
-        let (_, id) = is_due.then(|| self.due.pop_first())??;
+    pub fn pop_timed_out(&mut self, now_ms: u64) -> Option<WaiterId> {
+        let is_due = self
+            .deadlines
+            .first()
+            .is_some_and(|first| first.0 <= now_ms);
+        let (_, id) = is_due.then(|| self.deadlines.pop_first())??;
         Some(id)
     }
 }

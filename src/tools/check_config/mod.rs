@@ -18,12 +18,12 @@ use tracing_subscriber::filter::Targets;
 
 use crate::backup_store::Location;
 use crate::catalog;
-use crate::command::{self, Asked};
+use crate::command::{self, ConfiguredUsers};
 use crate::config::{Config, LogBackend, Startup, redact};
 use crate::discovery;
 use crate::error::{Fatal, advice};
 use crate::log;
-use crate::node::{Beginning, own_address};
+use crate::node::{BootstrapMode, advertised_address};
 use crate::raft::PeerCertificates;
 use crate::rt::socket::group_id;
 use crate::server::resolve_bind;
@@ -60,8 +60,8 @@ const CHECKS: [Check; 12] = [
     http,
     directory,
     unix_socket,
-    |config| own_address(config).map(drop).map_err(text),
-    |config| Asked::read(config).map(drop),
+    |config| advertised_address(config).map(drop).map_err(text),
+    |config| ConfiguredUsers::read(config).map(drop),
     witness,
     peers,
     discover,
@@ -114,17 +114,17 @@ fn warnings(config: &Config) -> Vec<String> {
     let Some(plan) = config.backup_plan() else {
         return warnings;
     };
-    if plan.place.starts_with("s3://") {
+    if plan.destination.starts_with("s3://") {
         return warnings;
     }
-    let place = redact(&plan.place);
-    if place.contains("://") {
+    let location = redact(&plan.destination);
+    if location.contains("://") {
         warnings.push(format!(
-            "backup-dir {place} is taken as a local directory: only s3:// is a URL"
+            "backup-dir {location} is taken as a local directory: only s3:// is a URL"
         ));
     }
-    if let Err(error) = machine::can_use_directory(Path::new(&plan.place)) {
-        warnings.push(format!("scheduled backups will fail: {place}: {error}"));
+    if let Err(error) = machine::can_use_directory(Path::new(&plan.destination)) {
+        warnings.push(format!("scheduled backups will fail: {location}: {error}"));
     }
     warnings
 }
@@ -198,7 +198,7 @@ fn directory(config: &Config) -> Result<(), String> {
     machine::can_write_file(&lock, Some(directory)).map_err(unusable)?;
     // Where the version file exists, this only reads it.
     if directory.join(catalog::directory::FILE).exists() {
-        catalog::directory::enter(directory).map_err(text)?;
+        catalog::directory::check_or_init(directory).map_err(text)?;
     }
     let backend = match config.log_backend() {
         LogBackend::Segment => log::Backend::Segment,
@@ -220,7 +220,10 @@ fn unix_socket(config: &Config) -> Result<(), String> {
 
 fn witness(config: &Config) -> Result<(), String> {
     let is_new = !config.dir().join("log").exists();
-    match config.is_witness() && is_new && Beginning::of(config) == Beginning::Alone {
+    match config.is_witness()
+        && is_new
+        && BootstrapMode::from_config(config) == BootstrapMode::Standalone
+    {
         true => Err("a witness cannot bootstrap a cluster alone: set join or cluster-peers".into()),
         false => Ok(()),
     }
@@ -249,7 +252,7 @@ fn peers(config: &Config) -> Result<(), String> {
     let host = first.map_or("127.0.0.1", |host| host.trim_start_matches('-'));
     let listened = machine::resolve(host, port).and_then(|mut address| {
         // Such a node listens on the loopback until it gets a secret.
-        if !admits_remote_peers && Beginning::of(config) == Beginning::Alone {
+        if !admits_remote_peers && BootstrapMode::from_config(config) == BootstrapMode::Standalone {
             address.set_ip(IpAddr::from([127, 0, 0, 1]));
         }
         machine::can_listen(address)
@@ -259,10 +262,10 @@ fn peers(config: &Config) -> Result<(), String> {
 
 fn discover(config: &Config) -> Result<(), String> {
     // An address that is wrong has been reported already.
-    let Ok(Some(own)) = own_address(config) else {
+    let Ok(Some(address)) = advertised_address(config) else {
         return Ok(());
     };
-    discovery::sources(config.discover(), &own).map(drop)
+    discovery::sources(config.discover(), &address).map(drop)
 }
 
 /// A node starts with an invalid bucket URL, but every backup then fails.
@@ -270,6 +273,6 @@ fn backup_location(config: &Config) -> Result<(), String> {
     let Some(plan) = config.backup_plan() else {
         return Ok(());
     };
-    let location = Location::at(&plan.place).map(drop);
-    location.map_err(|why| format!("backup-dir: {why}"))
+    let location = Location::parse(&plan.destination).map(drop);
+    location.map_err(|reason| format!("backup-dir: {reason}"))
 }

@@ -29,7 +29,7 @@ impl Refusal {
 /// The first condition that does not hold.
 pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     let permanent = |text: String| Err(Refusal::Permanent(text));
-    let followed = target.text("quorate_source");
+    let master = target.text("quorate_source");
     match target.text("quorate_source_phase") {
         "following" => {}
         "" | "left" => {
@@ -37,7 +37,7 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
         }
         phase => {
             return permanent(format!(
-                "the target has not finished its full sync from {followed}: its phase is '{phase}'"
+                "the target has not finished its full sync from {master}: its phase is '{phase}'"
             ));
         }
     }
@@ -50,24 +50,24 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     if !["", "no-failover"].contains(&source.text("master_failover_state")) {
         return permanent("the source is in a failover".into());
     }
-    let (ours, theirs) = (
+    let (target_id, source_id) = (
         target.text("quorate_source_replid"),
         source.text("master_replid"),
     );
-    if ours.is_empty() {
+    if target_id.is_empty() {
         return permanent("the target does not report a replication id: upgrade it".into());
     }
     // The histories have a common beginning, but the same offset may mean different data in each.
-    if ours != theirs && ours == source.text("master_replid2") {
+    if target_id != source_id && target_id == source.text("master_replid2") {
         return Err(Refusal::Transient(format!(
-            "the source was promoted or restarted, and the target, a replica of {followed}, still has its \
+            "the source was promoted or restarted, and the target, a replica of {master}, still has its \
              previous replication id"
         )));
     }
-    if ours != theirs {
+    if target_id != source_id {
         return permanent(format!(
             "the target replicates from another server, or the source has restarted: the target has replication id \
-             {ours} from {followed}, the source has {theirs}"
+             {target_id} from {master}, the source has {source_id}"
         ));
     }
     Ok(())
@@ -78,7 +78,7 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
 /// # Errors
 /// It is down at either end.
 pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
-    let why = match leader {
+    let reason = match leader {
         Some(leader) if leader.text("quorate_source_link") != "up" => {
             match (
                 leader.text("quorate_source_link"),
@@ -86,14 +86,14 @@ pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
             ) {
                 ("", _) => "the target has no leader with a quorum",
                 (_, "") => "the target is not connected",
-                (_, trouble) => trouble,
+                (_, error) => error,
             }
         }
         _ if source.text("connected_slaves") == "0" => "the source has no replica",
         _ => return Ok(()),
     };
     Err(Refusal::Transient(format!(
-        "the replication link is down: {why}"
+        "the replication link is down: {reason}"
     )))
 }
 

@@ -20,7 +20,7 @@ use crate::resp_client::{Endpoint, Reply};
 use super::arguments::Arguments;
 use super::groups::is_partitioned;
 use super::link::{Link, other_masters};
-use super::options::{option, with_two_servers, word};
+use super::options::{option, positional, with_two_servers};
 use super::outcome::{ALLOW_PARTIAL, Failure};
 use super::output::{errln, outln};
 use super::{Run, Tool};
@@ -57,13 +57,13 @@ struct Cutover {
     target: Link,
     /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the
     /// offset, which prove that everything has arrived, but not the state of the link.
-    asks_leader: bool,
+    uses_leader: bool,
     hold: Duration,
     allows_partial: bool,
 }
 
 /// Both sides at the time of a check.
-struct Checked {
+struct CheckResult {
     replication_id: String,
     source_offset: u64,
     omissions: Vec<String>,
@@ -72,8 +72,8 @@ struct Checked {
 fn define(command: Command) -> Command {
     let hold = "How long writes are paused at SOURCE [default: 30]";
     with_two_servers(command.args([
-        word("SOURCE", "The Redis or Valkey master"),
-        word(
+        positional("SOURCE", "The Redis or Valkey master"),
+        positional(
             "TARGET",
             "A node of the cluster that replicates it (REPLICAOF)",
         ),
@@ -83,29 +83,29 @@ fn define(command: Command) -> Command {
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let hold = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
-    let source = arguments.source(&arguments.words[0])?;
-    let target = arguments.endpoint(&arguments.words[1])?;
+    let source = arguments.source(&arguments.positional[0])?;
+    let target = arguments.endpoint(&arguments.positional[1])?;
     let mut cutover = Cutover {
         source: Link::connect(source.clone(), TIMEOUT)?,
         target: Link::connect(target.clone(), TIMEOUT)?,
-        asks_leader: true,
+        uses_leader: true,
         hold,
         allows_partial: arguments.has(ALLOW_PARTIAL),
     };
     let prepared = cutover.prepare();
-    prepared.map_err(|why| format!("{why}\nNothing was changed."))?;
+    prepared.map_err(|reason| format!("{reason}\nNothing was changed."))?;
 
     let paused = Instant::now();
     let pause = ["CLIENT", "PAUSE", &hold.as_millis().to_string(), "WRITE"];
-    let answer = cutover.source.call(&pause);
-    if let Reply::Error(error) = answer.map_err(|why| cutover.abort(&why))? {
+    let reply = cutover.source.call(&pause);
+    if let Reply::Error(error) = reply.map_err(|reason| cutover.abort(&reason))? {
         return Err(format!("{source}: CLIENT PAUSE: {error}\nNothing was changed.").into());
     }
     let checked = cutover.catch_up(paused);
-    let checked = checked.map_err(|why| cutover.abort(&why))?;
+    let checked = checked.map_err(|reason| cutover.abort(&reason))?;
     cutover.switch(paused)?;
-    cutover.verify(&checked, paused).map_err(|why| {
-        format!("{target} takes writes now, but may lack some of {source}: {why}\nKeep {source} and compare the two.")
+    cutover.verify(&checked, paused).map_err(|reason| {
+        format!("{target} takes writes now, but may lack some of {source}: {reason}\nKeep {source} and compare the two.")
     })?;
 
     for omission in &checked.omissions {
@@ -116,8 +116,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         true => outln!("{target} has all up to offset {offset} and takes writes."),
         false => outln!("{target} is at offset {offset}, with omissions, and takes writes."),
     }
-    let left = hold.saturating_sub(paused.elapsed()).as_secs();
-    outln!("Move your clients there now: {source} stays paused for {left} more seconds.");
+    let remaining = hold.saturating_sub(paused.elapsed()).as_secs();
+    outln!("Move your clients there now: {source} stays paused for {remaining} more seconds.");
     Ok(())
 }
 
@@ -139,12 +139,12 @@ impl Cutover {
                         use quorate import"
                 .into());
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             self.find_leader()?;
             match self.check() {
                 Err(Refusal::Transient(_))
-                    if begun.elapsed() < RECONNECT_TIMEOUT.min(self.hold / 2) =>
+                    if started.elapsed() < RECONNECT_TIMEOUT.min(self.hold / 2) =>
                 {
                     std::thread::sleep(10 * POLL_INTERVAL);
                 }
@@ -157,7 +157,7 @@ impl Cutover {
     fn find_leader(&mut self) -> Result<(), String> {
         let raft = self.target.info("raft")?;
         let address = raft.text("raft_leader_address");
-        if !self.asks_leader || address.is_empty() || raft.text("raft_role") == "leader" {
+        if !self.uses_leader || address.is_empty() || raft.text("raft_role") == "leader" {
             return Ok(());
         }
         let leader = Endpoint::parse(address).and_then(|Endpoint { host, port, .. }| {
@@ -178,15 +178,17 @@ impl Cutover {
         });
         match leader {
             Ok(leader) => self.target = leader,
-            Err(why) => {
-                errln!("cannot reach the target's leader ({why}); continuing through the follower");
-                self.asks_leader = false;
+            Err(reason) => {
+                errln!(
+                    "cannot reach the target's leader ({reason}); continuing through the follower"
+                );
+                self.uses_leader = false;
             }
         }
         Ok(())
     }
 
-    fn check(&mut self) -> Result<Checked, Refusal> {
+    fn check(&mut self) -> Result<CheckResult, Refusal> {
         let target = self
             .target
             .info("replication")
@@ -196,7 +198,7 @@ impl Cutover {
             .info("replication")
             .map_err(Refusal::Permanent)?;
         check_history(&source, &target)?;
-        check_link(&source, self.asks_leader.then_some(&target))?;
+        check_link(&source, self.uses_leader.then_some(&target))?;
         let mut omissions = dropped_writes(&target);
         omissions.extend(self.other_shards().map_err(Refusal::Permanent)?);
         let memory = self.target.info("memory").map_err(Refusal::Permanent)?;
@@ -207,7 +209,7 @@ impl Cutover {
                 omissions.join("\n  ")
             )));
         }
-        Ok(Checked {
+        Ok(CheckResult {
             replication_id: source.text("master_replid").into(),
             source_offset: source
                 .number("master_repl_offset")
@@ -231,7 +233,7 @@ impl Cutover {
     }
 
     /// Waits for the last writes of the paused source, and checks again.
-    fn catch_up(&mut self, paused: Instant) -> Result<Checked, String> {
+    fn catch_up(&mut self, paused: Instant) -> Result<CheckResult, String> {
         let source = self.source.info("replication")?;
         let end = source.number("master_repl_offset")?;
         loop {
@@ -258,51 +260,51 @@ impl Cutover {
         {
             return Err("the source has taken writes during the pause".into());
         }
-        Ok(Checked {
+        Ok(CheckResult {
             source_offset: end,
             ..checked
         })
     }
 
     /// Lifts the pause, and adds the outcome to the reason for that.
-    fn abort(&self, why: &str) -> String {
+    fn abort(&self, reason: &str) -> String {
         let source = &self.source.endpoint;
         // The first connection may be broken, or owe a reply.
         let connected = Link::connect(source.clone(), TIMEOUT);
-        match connected.and_then(|mut server| server.ask(&["CLIENT", "UNPAUSE"])) {
-            Ok(_) => format!("{why}\nNothing was switched: {source} takes writes as before."),
+        match connected.and_then(|mut server| server.call_text(&["CLIENT", "UNPAUSE"])) {
+            Ok(_) => format!("{reason}\nNothing was switched: {source} takes writes as before."),
             Err(error) => format!(
-                "{why}\nNothing was switched, but {source} may stay paused for {} seconds: {error}",
+                "{reason}\nNothing was switched, but {source} may stay paused for {} seconds: {error}",
                 self.hold.as_secs()
             ),
         }
     }
 
     fn switch(&mut self, paused: Instant) -> Result<(), String> {
-        let left = self.hold.saturating_sub(paused.elapsed());
+        let remaining = self.hold.saturating_sub(paused.elapsed());
         let timeout = self
             .target
             .remote
-            .set_timeout(Some(left.max(POLL_INTERVAL)));
+            .set_timeout(Some(remaining.max(POLL_INTERVAL)));
         timeout.map_err(|error| self.abort(&error.to_string()))?;
-        let why = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
+        let reason = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
             Ok(Reply::Error(error)) if REJECTIONS.iter().any(|code| error.starts_with(code)) => {
                 return Err(self.abort(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
             }
-            Ok(Reply::Error(why)) | Err(why) => why,
+            Ok(Reply::Error(reason)) | Err(reason) => reason,
             Ok(_) => return Ok(()),
         };
         // It may have run: then writes at the source would be lost.
         let (source, target) = (&self.source.endpoint, &self.target.endpoint);
         Err(format!(
-            "{why}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \
+            "{reason}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \
              before the pause at {source} ends, {} seconds after it began. If {target} is still a replica, CLIENT \
              UNPAUSE at {source} cancels the cutover.",
             self.hold.as_secs()
         ))
     }
 
-    fn verify(&mut self, checked: &Checked, paused: Instant) -> Result<(), String> {
+    fn verify(&mut self, checked: &CheckResult, paused: Instant) -> Result<(), String> {
         let source = self.source.info("replication")?;
         let offset = source.number("master_repl_offset")?;
         if source.text("master_replid") != checked.replication_id
@@ -313,11 +315,11 @@ impl Cutover {
         if paused.elapsed() >= self.hold {
             return Err("the pause has ended during the switch".into());
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         // The core that answers INFO may apply the switch a moment later.
         let target = loop {
             let target = self.target.info("replication")?;
-            if target.text("quorate_source_phase") == "left" || begun.elapsed() > TIMEOUT {
+            if target.text("quorate_source_phase") == "left" || started.elapsed() > TIMEOUT {
                 break target;
             }
             std::thread::sleep(POLL_INTERVAL);

@@ -7,11 +7,11 @@ use crate::backup_store::parse_slots;
 use crate::resp_client::Endpoint;
 use crate::slot::SlotRange;
 
-use super::probe::{self, Answer, Answers, MemberLine, Silence};
+use super::probe::{self, MemberLine, ProbeError, ProbeResults, ProbedNode};
 use super::report::{Health, Report};
 
 /// This bounds the threads, whatever a server claims.
-const GROUPS_AT_ONCE: usize = 32;
+const CONCURRENT_GROUPS_MAX: usize = 32;
 
 pub struct Group {
     /// The first slot is its id.
@@ -30,8 +30,8 @@ pub struct Claim {
 }
 
 impl Claim {
-    pub fn of(answer: &Answer) -> Option<Claim> {
-        let info = &answer.info;
+    pub fn of(status: &ProbedNode) -> Option<Claim> {
+        let info = &status.info;
         Some(Claim {
             slots: parse_slots(info.field("cluster_owned_slots")?.as_bytes()).ok(),
             is_split_undecided: info.text("cluster_split_undecided") == "1",
@@ -41,45 +41,45 @@ impl Claim {
 }
 
 /// What is needed to ask a group.
-struct Survey<'s> {
+struct GroupProber<'s> {
     server: &'s Endpoint,
-    answers: &'s Answers,
-    asked: &'s Answer,
+    probes: &'s ProbeResults,
+    seed: &'s ProbedNode,
     timeout: Duration,
     lag_max: u64,
 }
 
 /// The report on the whole cluster, given the answers of the named node's group.
-pub fn report(server: &Endpoint, answers: &Answers, timeout: Duration, lag_max: u64) -> Report {
-    let mut report = Report::of(answers, lag_max);
-    let Some(Ok(asked)) = answers.nodes.get(&answers.asked) else {
+pub fn report(server: &Endpoint, probes: &ProbeResults, timeout: Duration, lag_max: u64) -> Report {
+    let mut report = Report::of(probes, lag_max);
+    let Some(Ok(seed)) = probes.nodes.get(&probes.seed_id) else {
         return report;
     };
-    if !asked.is_partitioned() {
+    if !seed.is_partitioned() {
         return report;
     }
-    let survey = &Survey {
+    let prober = &GroupProber {
         server,
-        answers,
-        asked,
+        probes,
+        seed,
         timeout,
         lag_max,
     };
-    let lines: Vec<MemberLine<'_>> = asked.groups().collect();
-    for lines in lines.chunks(GROUPS_AT_ONCE) {
+    let lines: Vec<MemberLine<'_>> = seed.groups().collect();
+    for lines in lines.chunks(CONCURRENT_GROUPS_MAX) {
         std::thread::scope(|scope| {
             let start =
-                |&line| std::thread::Builder::new().spawn_scoped(scope, move || survey.group(line));
+                |&line| std::thread::Builder::new().spawn_scoped(scope, move || prober.group(line));
             let threads: Vec<_> = lines.iter().map(start).collect();
             for (thread, line) in threads.into_iter().zip(lines) {
                 let group = thread.ok().and_then(|thread| thread.join().ok());
                 report
                     .groups
-                    .push(group.unwrap_or_else(|| survey.group(*line)));
+                    .push(group.unwrap_or_else(|| prober.group(*line)));
             }
         });
     }
-    summarize(&mut report, asked.info.text("cluster_forming") == "1");
+    summarize(&mut report, seed.info.text("cluster_forming") == "1");
     report
 }
 
@@ -87,11 +87,11 @@ pub fn report(server: &Endpoint, answers: &Answers, timeout: Duration, lag_max: 
 fn summarize(report: &mut Report, is_forming: bool) {
     (report.health, report.problems, report.notes) = Default::default();
     for group in &report.groups {
-        let named = |text: &String| format!("group {}: {text}", group.slots[0]);
+        let prefixed = |text: &String| format!("group {}: {text}", group.slots[0]);
         report
             .problems
-            .extend(group.report.problems.iter().map(named));
-        report.notes.extend(group.report.notes.iter().map(named));
+            .extend(group.report.problems.iter().map(prefixed));
+        report.notes.extend(group.report.notes.iter().map(prefixed));
         report.health = report.health.max(group.report.health);
     }
     let coverage = match is_forming {
@@ -132,23 +132,23 @@ fn coverage(groups: &[Group]) -> Vec<String> {
         start: SlotRange::ALL.end,
         ..SlotRange::ALL
     };
-    let (mut problems, mut reach) = (Vec::new(), none);
+    let (mut problems, mut furthest) = (Vec::new(), none);
     for slots in served.into_iter().chain([last]) {
         let (start, end) = (
-            slots.start.min(reach.end),
-            slots.start.max(reach.end.min(slots.end)),
+            slots.start.min(furthest.end),
+            slots.start.max(furthest.end.min(slots.end)),
         );
         let between = SlotRange { start, end };
-        if slots.start < reach.end {
+        if slots.start < furthest.end {
             problems.push(format!(
                 "groups {} and {} both serve slots {between}",
-                reach.start, slots.start
+                furthest.start, slots.start
             ));
-        } else if slots.start > reach.end {
+        } else if slots.start > furthest.end {
             problems.push(format!("no group is known to serve slots {between}"));
         }
-        if slots.end > reach.end {
-            reach = slots;
+        if slots.end > furthest.end {
+            furthest = slots;
         }
     }
     let undecided = groups
@@ -172,7 +172,7 @@ fn catalogs(groups: &[Group]) -> Vec<String> {
     let differs = |group: &&Group| {
         first
             .zip(group.claim())
-            .is_some_and(|(first, own)| own.catalog_digest != first.catalog_digest)
+            .is_some_and(|(first, claim)| claim.catalog_digest != first.catalog_digest)
     };
     let problem = |group: &Group| {
         format!(
@@ -183,14 +183,14 @@ fn catalogs(groups: &[Group]) -> Vec<String> {
     groups.iter().filter(differs).map(problem).collect()
 }
 
-impl Survey<'_> {
+impl GroupProber<'_> {
     fn group(&self, line: MemberLine<'_>) -> Group {
         let (first, last) = line.get("slots").split_once('-').unwrap_or_default();
-        let report = match line.get("id") == self.asked.info.text("cluster_group") {
-            true => Report::of(self.answers, self.lag_max),
-            false => match self.ask(line) {
-                Ok(answers) => Report::of(&answers, self.lag_max),
-                Err(silences) => hearsay(line, &silences),
+        let report = match line.get("id") == self.seed.info.text("cluster_group") {
+            true => Report::of(self.probes, self.lag_max),
+            false => match self.probe(line) {
+                Ok(probes) => Report::of(&probes, self.lag_max),
+                Err(errors) => report_from_seed(line, &errors),
             },
         };
         Group {
@@ -202,9 +202,9 @@ impl Survey<'_> {
     }
 
     /// Finds a member of another group that answers, and asks the members that it names.
-    fn ask(&self, line: MemberLine<'_>) -> Result<Answers, Vec<Silence>> {
+    fn probe(&self, line: MemberLine<'_>) -> Result<ProbeResults, Vec<ProbeError>> {
         let id = line.get("id");
-        let members = self.asked.group_members.get(id).into_iter().flatten();
+        let members = self.seed.group_members.get(id).into_iter().flatten();
         let leader = line.get("leader");
         let others = members.map(String::as_str).filter(|one| *one != leader);
         let endpoint = |address: &str| {
@@ -217,41 +217,41 @@ impl Survey<'_> {
         };
         let addresses = std::iter::once(leader).chain(others);
         let endpoints: Vec<Endpoint> = addresses.filter_map(endpoint).collect();
-        let answers = probe::ask_all(&endpoints, self.timeout, true);
-        let mut silences = Vec::new();
-        for (answer, endpoint) in answers.into_iter().zip(&endpoints) {
-            match answer {
-                Ok(answer) if self.is_member(&answer, id) => {
-                    return Ok(probe::ask_members(self.server, answer, self.timeout));
+        let probes = probe::probe_all(&endpoints, self.timeout, true);
+        let mut errors = Vec::new();
+        for (status, endpoint) in probes.into_iter().zip(&endpoints) {
+            match status {
+                Ok(status) if self.is_member(&status, id) => {
+                    return Ok(probe::probe_members(self.server, status, self.timeout));
                 }
-                Ok(_) => silences.push(Silence::Unreachable(format!(
+                Ok(_) => errors.push(ProbeError::Unreachable(format!(
                     "{endpoint}: it is not in this group"
                 ))),
-                Err(silence) => silences.push(silence),
+                Err(error) => errors.push(error),
             }
         }
-        Err(silences)
+        Err(errors)
     }
 
-    fn is_member(&self, answer: &Answer, group: &str) -> bool {
-        answer.info.text("cluster_group") == group
-            && answer.info.text("raft_cluster_id") == self.asked.info.text("raft_cluster_id")
+    fn is_member(&self, status: &ProbedNode, group: &str) -> bool {
+        status.info.text("cluster_group") == group
+            && status.info.text("raft_cluster_id") == self.seed.info.text("raft_cluster_id")
     }
 }
 
 /// The named node's word on a group of which no member could be asked.
-fn hearsay(line: MemberLine<'_>, silences: &[Silence]) -> Report {
-    let note = |silence: &Silence| format!("cannot ask {}", silence.message());
+fn report_from_seed(line: MemberLine<'_>, errors: &[ProbeError]) -> Report {
+    let note = |error: &ProbeError| format!("cannot ask {}", error.message());
     let mut report = Report {
-        notes: silences.iter().map(note).collect(),
+        notes: errors.iter().map(note).collect(),
         ..Report::default()
     };
     if line.get("state") == "ok" {
         report.leader = Some(line.get("leader").into());
     } else {
         report.health = Health::Unavailable;
-        let why = "no member answers, and no leader is known: its slots are not served";
-        report.problems.push(why.into());
+        let reason = "no member answers, and no leader is known: its slots are not served";
+        report.problems.push(reason.into());
     }
     report
 }
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn overlaps_and_gaps_are_named() {
+    fn slot_overlaps_and_gaps_are_reported() {
         let ranges = ["5-8191", "100-199", "4096-8999", "10000-16382"];
         let (health, problems) = summary(ranges.map(|slots| group(slots, "")).into());
         let expected = [

@@ -12,7 +12,7 @@ mod report;
 use std::time::Duration;
 
 use super::arguments::Arguments;
-use super::options::{SERVER_NOTE, connection, flag, option, word};
+use super::options::{SERVER_NOTE, connection, flag, option, positional};
 use super::outcome::Failure;
 use super::output::{errln, outln};
 use super::{Run, Tool};
@@ -30,7 +30,7 @@ members with the same credentials. The user needs +info +raft|peers, and in a pa
         let timeout = "How long to wait for SERVER, and then for the others [default: 3]";
         let lag = "A member that lags by more log entries is a problem [default: 10000]";
         command
-            .arg(word("SERVER", "Any member of the cluster"))
+            .arg(positional("SERVER", "Any member of the cluster"))
             .arg(flag("--json", "Print one JSON object"))
             .arg(option("--timeout", "SECONDS", timeout))
             .arg(option("--max-lag", "ENTRIES", lag))
@@ -57,10 +57,10 @@ const LAG_DEFAULT_MAX: u64 = 10_000;
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let timeout = timeout(arguments)?;
     let lag_max = arguments.number("--max-lag")?.unwrap_or(LAG_DEFAULT_MAX);
-    let server = arguments.endpoint(&arguments.words[0])?;
-    let report = match probe::ask_cluster(&server, timeout) {
-        Ok(answers) => groups::report(&server, &answers, timeout, lag_max),
-        Err(silence) => Report::without_answer(silence),
+    let server = arguments.endpoint(&arguments.positional[0])?;
+    let report = match probe::probe_cluster(&server, timeout) {
+        Ok(probes) => groups::report(&server, &probes, timeout, lag_max),
+        Err(error) => Report::from_error(error),
     };
     if arguments.has("--json") {
         outln!("{:#}", render::json(&report));

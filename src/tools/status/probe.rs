@@ -18,7 +18,7 @@ pub const NOT_JOINED: &str =
     "the node has not joined a cluster, or has found no leader since it started";
 
 /// What one node says.
-pub struct Answer {
+pub struct ProbedNode {
     pub info: Info,
     /// The ids of the members that a follower's leader cannot reach. `INFO` lacks them.
     pub down: Option<Vec<String>>,
@@ -26,9 +26,9 @@ pub struct Answer {
     pub group_members: BTreeMap<String, Vec<String>>,
 }
 
-/// Why a node gave no [`Answer`]. Each text names the node.
+/// Why a node gave no [`ProbedNode`]. Each text names the node.
 #[derive(Clone)]
-pub enum Silence {
+pub enum ProbeError {
     /// No connection, or no reply in time.
     Unreachable(String),
     /// It runs, but does not know its cluster yet.
@@ -37,11 +37,11 @@ pub enum Silence {
     Refused(String),
 }
 
-pub struct Answers {
+pub struct ProbeResults {
     /// The id of the node that the user named.
-    pub asked: String,
+    pub seed_id: String,
     /// By id, that node included.
-    pub nodes: BTreeMap<String, Result<Answer, Silence>>,
+    pub nodes: BTreeMap<String, Result<ProbedNode, ProbeError>>,
 }
 
 /// A `raft_memberN` or `cluster_groupN` field of `INFO`.
@@ -62,9 +62,9 @@ impl<'a> MemberLine<'a> {
     }
 }
 
-impl Answer {
-    pub fn of(info: Info) -> Answer {
-        Answer {
+impl ProbedNode {
+    pub fn of(info: Info) -> ProbedNode {
+        ProbedNode {
             info,
             down: None,
             group_members: BTreeMap::new(),
@@ -91,7 +91,7 @@ impl Answer {
         self.info.number(name).ok()
     }
 
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.info.text("raft_role") == "leader"
     }
 
@@ -101,10 +101,12 @@ impl Answer {
     }
 }
 
-impl Silence {
+impl ProbeError {
     pub fn message(&self) -> &str {
         match self {
-            Silence::Unreachable(text) | Silence::Joining(text) | Silence::Refused(text) => text,
+            ProbeError::Unreachable(text)
+            | ProbeError::Joining(text)
+            | ProbeError::Refused(text) => text,
         }
     }
 }
@@ -113,16 +115,16 @@ impl Silence {
 ///
 /// # Errors
 /// Why `server` gave no answer.
-pub fn ask_cluster(server: &Endpoint, timeout: Duration) -> Result<Answers, Silence> {
-    let first = ask_all(std::slice::from_ref(server), timeout, false).remove(0)?;
-    Ok(ask_members(server, first, timeout))
+pub fn probe_cluster(server: &Endpoint, timeout: Duration) -> Result<ProbeResults, ProbeError> {
+    let first = probe_all(std::slice::from_ref(server), timeout, false).remove(0)?;
+    Ok(probe_members(server, first, timeout))
 }
 
 /// Asks the other members that `first` names, with the credentials of `server`.
-pub fn ask_members(server: &Endpoint, first: Answer, timeout: Duration) -> Answers {
-    let asked = first.id().to_string();
+pub fn probe_members(server: &Endpoint, first: ProbedNode, timeout: Duration) -> ProbeResults {
+    let seed_id = first.id().to_string();
     let (mut ids, mut endpoints) = (Vec::new(), Vec::new());
-    for member in first.members().filter(|member| member.get("id") != asked) {
+    for member in first.members().filter(|member| member.get("id") != seed_id) {
         if let Ok(NodeAddress { host, port, .. }) = member.get("address").parse() {
             ids.push(member.get("id").to_string());
             endpoints.push(Endpoint {
@@ -133,52 +135,56 @@ pub fn ask_members(server: &Endpoint, first: Answer, timeout: Duration) -> Answe
         }
     }
     let mut nodes = BTreeMap::new();
-    let answers = ask_all(&endpoints, timeout, true);
-    for ((id, endpoint), answer) in ids.into_iter().zip(&endpoints).zip(answers) {
+    let results = probe_all(&endpoints, timeout, true);
+    for ((id, endpoint), node) in ids.into_iter().zip(&endpoints).zip(results) {
         // After address translation or a wiped directory, another node may have the member's address.
-        let answer = answer.and_then(|answer| match answer.id() == id {
-            true => Ok(answer),
-            false => Err(Silence::Unreachable(format!(
+        let node = node.and_then(|node| match node.id() == id {
+            true => Ok(node),
+            false => Err(ProbeError::Unreachable(format!(
                 "{endpoint}: another node has this address"
             ))),
         });
-        nodes.insert(id, answer);
+        nodes.insert(id, node);
     }
-    nodes.insert(asked.clone(), Ok(first));
-    Answers { asked, nodes }
+    nodes.insert(seed_id.clone(), Ok(first));
+    ProbeResults { seed_id, nodes }
 }
 
 /// Asks each on a thread, which is abandoned at the deadline: name resolution has no timeout, and a socket's
 /// timeout restarts with every byte.
-pub fn ask_all(
+pub fn probe_all(
     endpoints: &[Endpoint],
     timeout: Duration,
     are_members: bool,
-) -> Vec<Result<Answer, Silence>> {
+) -> Vec<Result<ProbedNode, ProbeError>> {
     let deadline = Instant::now() + timeout;
     let start = |endpoint: &Endpoint| {
         let ((sender, receiver), endpoint) = (mpsc::channel(), endpoint.clone());
-        let work = move || drop(sender.send(ask(&endpoint, timeout, are_members)));
+        let work = move || drop(sender.send(probe(&endpoint, timeout, are_members)));
         std::thread::Builder::new().spawn(work).map(|_| receiver)
     };
     let pending: Vec<_> = endpoints.iter().map(start).collect();
     let finish = |(receiver, endpoint): (io::Result<mpsc::Receiver<_>>, &Endpoint)| {
         let receiver = receiver
-            .map_err(|error| Silence::Refused(format!("cannot start a thread: {error}")))?;
-        let late = format!("{endpoint}: no answer within {timeout:?}");
+            .map_err(|error| ProbeError::Refused(format!("cannot start a thread: {error}")))?;
+        let timed_out = format!("{endpoint}: no answer within {timeout:?}");
         receiver
             .recv_timeout(deadline.saturating_duration_since(Instant::now()))
-            .unwrap_or_else(|_| Err(Silence::Unreachable(redacted(&late))))
+            .unwrap_or_else(|_| Err(ProbeError::Unreachable(redacted(&timed_out))))
     };
     pending.into_iter().zip(endpoints).map(finish).collect()
 }
 
-fn ask(endpoint: &Endpoint, timeout: Duration, is_member: bool) -> Result<Answer, Silence> {
-    let named = |why: &dyn std::fmt::Display| redacted(&format!("{endpoint}: {why}"));
-    let broken = |error: io::Error| Silence::Unreachable(named(&error));
-    let refused = |what: &str, why: String| match why.starts_with("LOADING this node") {
-        true => Silence::Joining(named(&NOT_JOINED)),
-        false => Silence::Refused(named(&format!("{what}: {why}"))),
+fn probe(
+    endpoint: &Endpoint,
+    timeout: Duration,
+    is_member: bool,
+) -> Result<ProbedNode, ProbeError> {
+    let with_endpoint = |reason: &dyn std::fmt::Display| redacted(&format!("{endpoint}: {reason}"));
+    let broken = |error: io::Error| ProbeError::Unreachable(with_endpoint(&error));
+    let refused = |what: &str, reason: String| match reason.starts_with("LOADING this node") {
+        true => ProbeError::Joining(with_endpoint(&NOT_JOINED)),
+        false => ProbeError::Refused(with_endpoint(&format!("{what}: {reason}"))),
     };
     // The caller's deadline comes first, so a silent node always gets the same message.
     let open = || endpoint.open(2 * timeout).map_err(broken);
@@ -188,21 +194,21 @@ fn ask(endpoint: &Endpoint, timeout: Duration, is_member: bool) -> Result<Answer
         // A node that has no password of its own holds `AUTH` until it knows the cluster's users, but answers `INFO`.
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             remote = open()?;
-            Err(Silence::Unreachable(named(&"no answer to AUTH")))
+            Err(ProbeError::Unreachable(with_endpoint(&"no answer to AUTH")))
         }
         login => {
             remote.set_timeout(Some(2 * timeout)).map_err(broken)?;
             let login = login.map_err(broken)?;
-            login.map_err(|why| refused("authentication failed", why))
+            login.map_err(|reason| refused("authentication failed", reason))
         }
     };
     // A witness has its own users, and may need no password.
-    if !is_member && matches!(login, Err(Silence::Refused(_))) {
+    if !is_member && matches!(login, Err(ProbeError::Refused(_))) {
         login.clone()?;
     }
     let info = match remote.call(&["INFO"]).map_err(broken)?.ok() {
         Ok(reply) => Info::of(&reply),
-        Err(why) => return Err(login.err().unwrap_or_else(|| refused("INFO", why))),
+        Err(reason) => return Err(login.err().unwrap_or_else(|| refused("INFO", reason))),
     };
     if info.field("raft_node_id").is_none() {
         let product = match (info.field("valkey_version"), info.field("redis_version")) {
@@ -210,20 +216,20 @@ fn ask(endpoint: &Endpoint, timeout: Duration, is_member: bool) -> Result<Answer
             (None, Some(version)) => format!(", but Redis {version}"),
             (None, None) => String::new(),
         };
-        let why = format!("not a quorate server{product}");
-        return Err(Silence::Refused(named(&why)));
+        let reason = format!("not a quorate server{product}");
+        return Err(ProbeError::Refused(with_endpoint(&reason)));
     }
-    let mut answer = Answer::of(info);
-    if !answer.leads() && answer.info.text("raft_has_quorum") == "1" {
+    let mut node = ProbedNode::of(info);
+    if !node.is_leader() && node.info.text("raft_has_quorum") == "1" {
         let peers = remote.call(&["RAFT", "PEERS"]).map_err(broken)?.ok();
-        answer.down = peers.ok().map(|peers| unreachable_ids(&peers));
+        node.down = peers.ok().map(|peers| unreachable_ids(&peers));
     }
-    if !is_member && answer.is_partitioned() {
+    if !is_member && node.is_partitioned() {
         let groups = remote.call(&["RAFT", "GROUPS"]).map_err(broken)?.ok();
         let groups = groups.iter().flat_map(Reply::items);
-        answer.group_members = groups.filter_map(members_of).collect();
+        node.group_members = groups.filter_map(members_of).collect();
     }
-    Ok(answer)
+    Ok(node)
 }
 
 fn members_of(group: &Reply) -> Option<(String, Vec<String>)> {

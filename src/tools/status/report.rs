@@ -6,7 +6,7 @@ use crate::limits::CLOCK_SKEW_WARN_MS;
 
 use super::groups::Claim;
 use super::groups::Group;
-use super::probe::{Answer, Answers, MemberLine, NOT_JOINED, Silence};
+use super::probe::{MemberLine, NOT_JOINED, ProbeError, ProbeResults, ProbedNode};
 
 /// The verdict. Its number is the exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -63,27 +63,27 @@ pub struct Backup {
 }
 
 impl Report {
-    pub fn without_answer(silence: Silence) -> Report {
+    pub fn from_error(error: ProbeError) -> Report {
         Report {
-            health: match silence {
-                Silence::Unreachable(_) => Health::Unreachable,
-                Silence::Joining(_) => Health::Unavailable,
-                Silence::Refused(_) => Health::Error,
+            health: match error {
+                ProbeError::Unreachable(_) => Health::Unreachable,
+                ProbeError::Joining(_) => Health::Unavailable,
+                ProbeError::Refused(_) => Health::Error,
             },
-            problems: vec![silence.message().into()],
+            problems: vec![error.message().into()],
             ..Report::default()
         }
     }
 
-    pub fn of(answers: &Answers, lag_max: u64) -> Report {
-        let answered: Vec<&Answer> = answers.nodes.values().flatten().collect();
-        let has_quorum = |answer: &Answer| answer.info.text("raft_has_quorum") == "1";
-        let rank = |answer: &&&Answer| {
-            let (term, is_asked) = (answer.number("raft_term"), answer.id() == answers.asked);
-            (has_quorum(answer), term, answer.leads(), is_asked)
+    pub fn of(probes: &ProbeResults, lag_max: u64) -> Report {
+        let responders: Vec<&ProbedNode> = probes.nodes.values().flatten().collect();
+        let has_quorum = |status: &ProbedNode| status.info.text("raft_has_quorum") == "1";
+        let rank = |status: &&&ProbedNode| {
+            let (term, is_seed) = (status.number("raft_term"), status.id() == probes.seed_id);
+            (has_quorum(status), term, status.is_leader(), is_seed)
         };
-        let Some(view) = answered.iter().max_by_key(rank) else {
-            return Report::without_answer(Silence::Unreachable("no node answered".into()));
+        let Some(view) = responders.iter().max_by_key(rank) else {
+            return Report::from_error(ProbeError::Unreachable("no node answered".into()));
         };
         let leader = has_quorum(view).then(|| view.info.text("raft_leader_address"));
         let mut report = Report {
@@ -91,25 +91,28 @@ impl Report {
             term: view.number("raft_term"),
             committed_index: view.number("raft_committed_index"),
             leader: leader.and_then(text),
-            backup: backup(&answered),
+            backup: backup(&responders),
             claim: Claim::of(view),
             ..Report::default()
         };
         if view.members().next().is_none() {
             report.problems.push(NOT_JOINED.into());
         } else if report.leader.is_none() {
-            let why = "no leader with a quorum: writes are blocked";
-            report.problems.push(why.into());
-        } else if view.members().all(|one| one.get("id") != answers.asked) {
-            let why = "the node that was asked is not a member of the cluster";
-            report.problems.push(why.into());
+            let reason = "no leader with a quorum: writes are blocked";
+            report.problems.push(reason.into());
+        } else if view
+            .members()
+            .all(|member| member.get("id") != probes.seed_id)
+        {
+            let reason = "the node that was asked is not a member of the cluster";
+            report.problems.push(reason.into());
         }
         let mut lines: Vec<MemberLine<'_>> = view.members().collect();
         lines.sort_by_key(|line| line.address());
         for line in lines {
-            report.add_member(line, view, answers.nodes.get(line.get("id")), lag_max);
+            report.add_member(line, view, probes.nodes.get(line.get("id")), lag_max);
         }
-        let cannot_write = view.leads() && !view.info.text("log_failure").is_empty();
+        let cannot_write = view.is_leader() && !view.info.text("log_failure").is_empty();
         report.health = match report.leader.is_none() || cannot_write {
             true => Health::Unavailable,
             false if report.problems.is_empty() => Health::Healthy,
@@ -121,25 +124,27 @@ impl Report {
     fn add_member(
         &mut self,
         line: MemberLine<'_>,
-        view: &Answer,
-        asked: Option<&Result<Answer, Silence>>,
+        view: &ProbedNode,
+        probed: Option<&Result<ProbedNode, ProbeError>>,
         lag_max: u64,
     ) {
         let (id, address) = (line.get("id"), line.address());
-        let answer = asked.and_then(|asked| asked.as_ref().ok());
-        let silence = asked.and_then(|asked| asked.as_ref().err());
-        let is_led = self.leader.is_some();
+        let status = probed.and_then(|probed| probed.as_ref().ok());
+        let error = probed.and_then(|probed| probed.as_ref().err());
+        let has_leader = self.leader.is_some();
         let reachable = match &view.down {
-            _ if !is_led => asked.map(|_| !matches!(silence, Some(Silence::Unreachable(_)))),
+            _ if !has_leader => probed.map(|_| !matches!(error, Some(ProbeError::Unreachable(_)))),
             // A follower's `INFO` is right about its leader only.
-            _ if view.leads() || line.get("role") == "leader" => Some(line.get("reachable") == "1"),
+            _ if view.is_leader() || line.get("role") == "leader" => {
+                Some(line.get("reachable") == "1")
+            }
             Some(down) => Some(!down.iter().any(|down| down == id)),
-            None => answer.map(|answer| answer.info.text("raft_has_quorum") == "1"),
+            None => status.map(|status| status.info.text("raft_has_quorum") == "1"),
         };
         let matched = line.get("matched_index").parse::<u64>().ok();
         let last = view.number("raft_last_index");
         let lag_entries = last
-            .filter(|_| is_led && view.leads())
+            .filter(|_| has_leader && view.is_leader())
             .map(|last| last.saturating_sub(matched.unwrap_or(0)))
             // A new leader does not know how much a member has that is down.
             .filter(|_| matched.is_some() || reachable == Some(true));
@@ -152,15 +157,15 @@ impl Report {
             }
             _ => {}
         }
-        if let Some(silence) = silence {
-            self.notes.push(format!("cannot ask {}", silence.message()));
+        if let Some(error) = error {
+            self.notes.push(format!("cannot ask {}", error.message()));
         }
-        let faults = answer.map_or(Vec::new(), faults).into_iter();
+        let faults = status.map_or(Vec::new(), faults).into_iter();
         self.problems
             .extend(faults.map(|fault| format!("{address}: {fault}")));
         // Without a leader, the view's roles are out of date.
-        let role = match answer {
-            Some(answer) if !is_led => answer.info.text("raft_role"),
+        let role = match status {
+            Some(status) if !has_leader => status.info.text("raft_role"),
             _ => line.get("role"),
         };
         self.members.push(Member {
@@ -170,8 +175,8 @@ impl Report {
             zone: text(line.get("zone")),
             reachable,
             lag_entries,
-            applied_index: answer.and_then(|answer| answer.number("raft_applied_index")),
-            version: answer.and_then(|answer| text(answer.info.text("quorate_version"))),
+            applied_index: status.and_then(|status| status.number("raft_applied_index")),
+            version: status.and_then(|status| text(status.info.text("quorate_version"))),
         });
     }
 }
@@ -181,24 +186,24 @@ fn text(field: &str) -> Option<String> {
 }
 
 /// What a node reports about itself.
-fn faults(answer: &Answer) -> Vec<String> {
+fn faults(status: &ProbedNode) -> Vec<String> {
     let mut faults = Vec::new();
     for (what, field) in [
         ("log failure", "log_failure"),
         ("replica divergence detected", "raft_digest_mismatch"),
         ("backup failed", "backup_trouble"),
     ] {
-        faults.extend(text(answer.info.text(field)).map(|why| format!("{what}: {why}")));
+        faults.extend(text(status.info.text(field)).map(|reason| format!("{what}: {reason}")));
     }
-    if answer.info.text("rdb_last_bgsave_status") == "err" {
+    if status.info.text("rdb_last_bgsave_status") == "err" {
         faults.push("checkpoint failed".into());
     }
-    let skew_ms: i64 = answer.info.text("raft_clock_skew_ms").parse().unwrap_or(0);
+    let skew_ms: i64 = status.info.text("raft_clock_skew_ms").parse().unwrap_or(0);
     if skew_ms.unsigned_abs() >= CLOCK_SKEW_WARN_MS {
         faults.push(format!("clock skew: {}", clock::describe_skew(skew_ms)));
     }
-    if answer.info.text("raft_vote_withheld") == "1" {
-        faults.push(match answer.info.text("raft_has_quorum") {
+    if status.info.text("raft_vote_withheld") == "1" {
+        faults.push(match status.info.text("raft_has_quorum") {
             "1" => "does not vote until it has caught up after a machine crash".into(),
             _ => format!("does not vote: {WITHHELD_VOTE}"),
         });
@@ -206,20 +211,20 @@ fn faults(answer: &Answer) -> Vec<String> {
     faults
 }
 
-fn backup(answered: &[&Answer]) -> Option<Backup> {
-    let time_s = |answer: &Answer| answer.number("backup_last_time");
-    let newest = answered.iter().max_by_key(|answer| time_s(answer))?;
+fn backup(responders: &[&ProbedNode]) -> Option<Backup> {
+    let time_s = |status: &ProbedNode| status.number("backup_last_time");
+    let newest = responders.iter().max_by_key(|status| time_s(status))?;
     let time_s = Some(time_s(newest)?).filter(|time_s| *time_s > 0);
     // That node's clock, which also gave the time.
     let now_s = newest.number("server_time_usec").map(|us| us / 1_000_000);
-    let is_failing = |answer: &&Answer| answer.info.text("backup_last_status") == "err";
+    let is_failing = |status: &&ProbedNode| status.info.text("backup_last_status") == "err";
     Some(Backup {
         time_s,
         age_s: now_s
             .zip(time_s)
             .map(|(now, then)| now.saturating_sub(then)),
         bytes: time_s.and(newest.number("backup_last_bytes")),
-        is_failing: answered.iter().any(is_failing),
+        is_failing: responders.iter().any(is_failing),
     })
 }
 
@@ -228,26 +233,28 @@ mod tests {
     use super::*;
     use crate::resp_client::Info;
 
-    /// Node 1 leads at index 100, and node 2 has 90 entries. `more` comes first, so its fields count.
-    fn node(id: u64, more: &str) -> Answer {
+    /// Node 1 leads at index 100, and node 2 has 90 entries. `overrides` comes first, so its fields count.
+    fn node(id: u64, overrides: &str) -> ProbedNode {
         let role = if id == 1 { "leader" } else { "follower" };
         let info = Info(format!(
-            "{more}\nraft_node_id:{id}\nraft_role:{role}\nraft_term:3\nraft_has_quorum:1\n\
+            "{overrides}\nraft_node_id:{id}\nraft_role:{role}\nraft_term:3\nraft_has_quorum:1\n\
              raft_leader_address:a:1\nraft_last_index:100\nserver_time_usec:900000000\n\
              raft_member0:id=1,address=a:1@7,role=leader,reachable=1,matched_index=100,zone=\n\
              raft_member1:id=2,address=b:1,role=follower,reachable=1,matched_index=90,zone=\n\
              raft_member2:id=3,address=c:1,role=witness,reachable=1,matched_index=100,zone="
         ));
-        Answer::of(info)
+        ProbedNode::of(info)
     }
 
     /// The first node is the one that was asked.
-    fn report(nodes: Vec<Answer>, lag_max: u64) -> Report {
-        let asked = nodes[0].id().into();
-        let silent = ["1", "2", "3"].map(|id| (id.into(), Err(Silence::Unreachable(id.into()))));
-        let nodes = nodes.into_iter().map(|one| (one.id().into(), Ok(one)));
+    fn report(nodes: Vec<ProbedNode>, lag_max: u64) -> Report {
+        let seed_id = nodes[0].id().into();
+        let silent = ["1", "2", "3"].map(|id| (id.into(), Err(ProbeError::Unreachable(id.into()))));
+        let nodes = nodes
+            .into_iter()
+            .map(|member| (member.id().into(), Ok(member)));
         let nodes = silent.into_iter().chain(nodes).collect();
-        Report::of(&Answers { asked, nodes }, lag_max)
+        Report::of(&ProbeResults { seed_id, nodes }, lag_max)
     }
 
     #[test]
@@ -259,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_stands_in_for_a_leader_that_cannot_be_asked() {
+    fn a_followers_view_is_used_when_the_leader_is_unreachable() {
         let through = |down: Option<&[&str]>| {
             let mut follower = node(2, "");
             follower.down = down.map(|ids| ids.iter().map(ToString::to_string).collect());
@@ -273,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_leader_counts() {
+    fn the_leader_with_the_highest_term_is_reported() {
         let new = node(2, "raft_role:leader\nraft_term:4\nraft_leader_address:b:1");
         let report = report(vec![node(1, ""), new], 10);
         assert_eq!(report.leader.as_deref(), Some("b:1"));
@@ -296,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_backup_of_any_node_counts() {
+    fn the_newest_backup_of_any_node_is_reported() {
         let nodes = vec![
             node(1, "backup_last_time:0"),
             node(2, "backup_last_time:800\nbackup_last_bytes:7"),

@@ -6,35 +6,35 @@
 
 use crate::rt::memory::good_size;
 
-use crate::rt::memory::ask;
+use crate::rt::memory::prefetch;
 
 /// Members that a bucket has room for.
-const PLACES: usize = 12;
+const BUCKET_SLOTS: usize = 12;
 
 /// Buckets of a segment: 2 KB.
-const SEGMENT: usize = 32;
+const SEGMENT_BUCKETS: usize = 32;
 
 /// Members of a bucket, on average, above which the table grows by half.
-const FULL: usize = 10;
+const LOAD_MAX: usize = 10;
 
 /// The same below which it shrinks by half.
-const SPARSE: usize = 3;
+const LOAD_MIN: usize = 3;
 
 /// One cache line.
 #[derive(Debug, Clone, Copy)]
 #[repr(C, align(64))]
 struct Bucket {
     /// Bits of the hashes; 0: free.
-    tags: [u8; PLACES],
+    tags: [u8; BUCKET_SLOTS],
     /// Members that found no place here and lie further on.
-    passed: u32,
-    numbers: [u32; PLACES],
+    overflow: u32,
+    numbers: [u32; BUCKET_SLOTS],
 }
 
 const EMPTY: Bucket = Bucket {
-    tags: [0; PLACES],
-    passed: 0,
-    numbers: [0; PLACES],
+    tags: [0; BUCKET_SLOTS],
+    overflow: 0,
+    numbers: [0; BUCKET_SLOTS],
 };
 
 const _: () = assert!(size_of::<Bucket>() == 64);
@@ -48,11 +48,11 @@ impl Bucket {
     /// The places with this tag: the highest bit of their bytes.
     #[inline]
     fn tagged(&self, tag: u8) -> u128 {
-        const UNUSED: usize = 8 * (16 - PLACES);
+        const UNUSED: usize = 8 * (16 - BUCKET_SLOTS);
         const LOW_BITS: u128 = (u128::MAX / 255 * 0x7F) >> UNUSED;
         const HIGH_BITS: u128 = (u128::MAX / 255 * 0x80) >> UNUSED;
         let mut tags = [0; 16];
-        tags[..PLACES].copy_from_slice(&self.tags);
+        tags[..BUCKET_SLOTS].copy_from_slice(&self.tags);
         let wanted = u128::from_le_bytes([tag; 16]) >> UNUSED;
         let differing = u128::from_le_bytes(tags) ^ wanted;
         !(((differing & LOW_BITS) + LOW_BITS) | differing) & HIGH_BITS
@@ -63,9 +63,9 @@ impl Bucket {
     fn find(&self, tag: u8, is_wanted: impl Fn(u32) -> bool) -> Option<usize> {
         let mut tagged = self.tagged(tag);
         while tagged != 0 {
-            let place = tagged.trailing_zeros() as usize / 8;
-            if is_wanted(self.numbers[place]) {
-                return Some(place);
+            let slot = tagged.trailing_zeros() as usize / 8;
+            if is_wanted(self.numbers[slot]) {
+                return Some(slot);
             }
             tagged &= tagged - 1;
         }
@@ -73,59 +73,59 @@ impl Bucket {
     }
 }
 
-type Segment = Option<Box<[Bucket; SEGMENT]>>;
+type Segment = Option<Box<[Bucket; SEGMENT_BUCKETS]>>;
 
 #[derive(Debug, Clone, Default)]
 struct Table {
     /// Missing where nothing is. Those behind the last home have what found no place before.
     segments: Vec<Segment>,
     /// Segments that are there.
-    present: usize,
+    allocated: usize,
     /// Buckets that hashes are divided among.
-    homes: usize,
+    home_buckets: usize,
 }
 
 impl Table {
-    fn new(homes: usize) -> Self {
+    fn new(home_buckets: usize) -> Self {
         Table {
-            segments: vec![None; homes.div_ceil(SEGMENT)],
-            present: 0,
-            homes,
+            segments: vec![None; home_buckets.div_ceil(SEGMENT_BUCKETS)],
+            allocated: 0,
+            home_buckets,
         }
     }
 
     #[inline]
-    fn home(&self, hash: u64) -> usize {
-        ((u128::from(hash) * self.homes as u128) >> 64) as usize
+    fn home_index(&self, hash: u64) -> usize {
+        ((u128::from(hash) * self.home_buckets as u128) >> 64) as usize
     }
 
     #[inline]
     fn bucket(&self, at: usize) -> Option<&Bucket> {
-        let segment = self.segments.get(at / SEGMENT)?.as_deref()?;
-        Some(&segment[at % SEGMENT])
+        let segment = self.segments.get(at / SEGMENT_BUCKETS)?.as_deref()?;
+        Some(&segment[at % SEGMENT_BUCKETS])
     }
 
     /// A bucket for changing, made where it is missing.
     #[inline]
     fn bucket_mut(&mut self, at: usize) -> &mut Bucket {
-        if at / SEGMENT >= self.segments.len() {
+        if at / SEGMENT_BUCKETS >= self.segments.len() {
             self.segments.push(None);
         }
-        let segment = &mut self.segments[at / SEGMENT];
-        self.present += usize::from(segment.is_none());
-        &mut segment.get_or_insert_with(|| Box::new([EMPTY; SEGMENT]))[at % SEGMENT]
+        let segment = &mut self.segments[at / SEGMENT_BUCKETS];
+        self.allocated += usize::from(segment.is_none());
+        &mut segment.get_or_insert_with(|| Box::new([EMPTY; SEGMENT_BUCKETS]))[at % SEGMENT_BUCKETS]
     }
 
     /// Bucket and place of the member with this hash whose number `is_wanted`.
     #[inline]
     fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<(usize, usize)> {
-        let mut at = self.home(hash);
+        let mut at = self.home_index(hash);
         loop {
             let bucket = self.bucket(at)?;
-            if let Some(place) = bucket.find(tag(hash), &is_wanted) {
-                return Some((at, place));
+            if let Some(slot) = bucket.find(tag(hash), &is_wanted) {
+                return Some((at, slot));
             }
-            if bucket.passed == 0 {
+            if bucket.overflow == 0 {
                 return None;
             }
             at += 1;
@@ -134,43 +134,43 @@ impl Table {
 
     #[inline]
     fn put(&mut self, hash: u64, number: u32) {
-        let mut at = self.home(hash);
+        let mut at = self.home_index(hash);
         loop {
             let bucket = self.bucket_mut(at);
             let free = bucket.tagged(0);
             if free != 0 {
-                let place = free.trailing_zeros() as usize / 8;
-                bucket.tags[place] = tag(hash);
-                bucket.numbers[place] = number;
+                let slot = free.trailing_zeros() as usize / 8;
+                bucket.tags[slot] = tag(hash);
+                bucket.numbers[slot] = number;
                 return;
             }
-            bucket.passed += 1;
+            bucket.overflow += 1;
             at += 1;
         }
     }
 
     #[inline]
-    fn take(&mut self, hash: u64, (at, place): (usize, usize)) {
-        for passed in self.home(hash)..at {
-            self.bucket_mut(passed).passed -= 1;
+    fn take(&mut self, hash: u64, (at, slot): (usize, usize)) {
+        for probed in self.home_index(hash)..at {
+            self.bucket_mut(probed).overflow -= 1;
         }
-        self.bucket_mut(at).tags[place] = 0;
+        self.bucket_mut(at).tags[slot] = 0;
     }
 
     fn heap_bytes(&self) -> usize {
         let segments = match self.segments.capacity() {
             0 => 0,
-            places => good_size(places * size_of::<Segment>()),
+            slots => good_size(slots * size_of::<Segment>()),
         };
-        segments + self.present * good_size(size_of::<[Bucket; SEGMENT]>())
+        segments + self.allocated * good_size(size_of::<[Bucket; SEGMENT_BUCKETS]>())
     }
 }
 
 /// Where the number of a member is.
 #[derive(Debug, Clone, Copy)]
-pub struct Place {
+pub struct IndexSlot {
     bucket: usize,
-    place: usize,
+    slot: usize,
     pub number: u32,
 }
 
@@ -178,145 +178,150 @@ pub struct Place {
 #[derive(Debug, Clone, Default)]
 pub struct Index {
     table: Table,
-    /// What made way for `table`, and has the members of its homes from `moved` on.
-    before: Table,
-    moved: usize,
+    /// What made way for `table`, and has the members of its homes from `rehashed` on.
+    old: Table,
+    rehashed: usize,
 }
 
 impl Index {
     /// The table that has the member with this hash.
     #[inline]
     fn table(&self, hash: u64) -> &Table {
-        match self.is_before(hash) {
-            true => &self.before,
+        match self.is_in_old(hash) {
+            true => &self.old,
             false => &self.table,
         }
     }
 
     #[inline]
     fn table_mut(&mut self, hash: u64) -> &mut Table {
-        match self.is_before(hash) {
-            true => &mut self.before,
+        match self.is_in_old(hash) {
+            true => &mut self.old,
             false => &mut self.table,
         }
     }
 
     #[inline]
-    fn is_before(&self, hash: u64) -> bool {
-        self.moved < self.before.homes && self.before.home(hash) >= self.moved
+    fn is_in_old(&self, hash: u64) -> bool {
+        self.rehashed < self.old.home_buckets && self.old.home_index(hash) >= self.rehashed
     }
 
     /// The place of the member with this hash whose number `is_wanted`. It is one until the next change.
     #[inline]
-    pub fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<Place> {
+    pub fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<IndexSlot> {
         let table = self.table(hash);
-        let (bucket, place) = table.find(hash, is_wanted)?;
-        let number = table.bucket(bucket)?.numbers[place];
-        Some(Place {
+        let (bucket, slot) = table.find(hash, is_wanted)?;
+        let number = table.bucket(bucket)?.numbers[slot];
+        Some(IndexSlot {
             bucket,
-            place,
+            slot,
             number,
         })
     }
 
     /// Puts a number in. `count` members are there then.
     pub fn insert(&mut self, hash: u64, number: u32, count: usize, hash_of: impl Fn(u32) -> u64) {
-        if count > self.table.homes * FULL {
-            self.resize((self.table.homes * 3 / 2).max(SEGMENT), &hash_of);
+        if count > self.table.home_buckets * LOAD_MAX {
+            self.resize(
+                (self.table.home_buckets * 3 / 2).max(SEGMENT_BUCKETS),
+                &hash_of,
+            );
         }
         self.table_mut(hash).put(hash, number);
-        self.move_on(hash_of);
+        self.rehash_step(hash_of);
     }
 
     /// Gives the member with this hash another number.
     pub fn renumber(&mut self, hash: u64, from: u32, to: u32) {
         let table = self.table_mut(hash);
-        if let Some((bucket, place)) = table.find(hash, |number| number == from) {
-            table.bucket_mut(bucket).numbers[place] = to;
+        if let Some((bucket, slot)) = table.find(hash, |number| number == from) {
+            table.bucket_mut(bucket).numbers[slot] = to;
         }
     }
 
     /// Takes out what was found for this hash. What it leaves is for [`Index::shrink`].
     #[inline]
-    pub fn remove(&mut self, hash: u64, found: Place) {
-        self.table_mut(hash).take(hash, (found.bucket, found.place));
+    pub fn remove(&mut self, hash: u64, found: IndexSlot) {
+        self.table_mut(hash).take(hash, (found.bucket, found.slot));
     }
 
     /// Asks for the memory where this hash belongs.
     #[inline]
-    pub fn ask(&self, hash: u64) {
+    pub fn prefetch(&self, hash: u64) {
         let table = self.table(hash);
-        if let Some(bucket) = table.bucket(table.home(hash)) {
-            ask(bucket);
+        if let Some(bucket) = table.bucket(table.home_index(hash)) {
+            prefetch(bucket);
         }
     }
 
     /// To be called behind a removal, with the number of members that are left.
     pub fn shrink(&mut self, count: usize, hash_of: impl Fn(u32) -> u64) {
-        if count < self.table.homes * SPARSE && self.table.homes > SEGMENT {
-            self.resize((self.table.homes / 2).max(SEGMENT), &hash_of);
+        if count < self.table.home_buckets * LOAD_MIN && self.table.home_buckets > SEGMENT_BUCKETS {
+            self.resize((self.table.home_buckets / 2).max(SEGMENT_BUCKETS), &hash_of);
         }
-        self.move_on(hash_of);
+        self.rehash_step(hash_of);
     }
 
     #[cold]
-    fn resize(&mut self, homes: usize, hash_of: &impl Fn(u32) -> u64) {
+    fn resize(&mut self, home_buckets: usize, hash_of: &impl Fn(u32) -> u64) {
         // Never more than a step or none: a table fills or empties much later than the last one is through.
-        while self.moved < self.before.homes {
-            self.move_home(hash_of);
+        while self.rehashed < self.old.home_buckets {
+            self.rehash_bucket(hash_of);
         }
-        self.before = std::mem::replace(&mut self.table, Table::new(homes));
-        self.moved = 0;
+        self.old = std::mem::replace(&mut self.table, Table::new(home_buckets));
+        self.rehashed = 0;
     }
 
     #[inline]
-    fn move_on(&mut self, hash_of: impl Fn(u32) -> u64) {
-        if self.moved < self.before.homes {
-            self.move_home(&hash_of);
+    fn rehash_step(&mut self, hash_of: impl Fn(u32) -> u64) {
+        if self.rehashed < self.old.home_buckets {
+            self.rehash_bucket(&hash_of);
         }
     }
 
     /// Moves the members of the next home.
-    fn move_home(&mut self, hash_of: &impl Fn(u32) -> u64) {
-        let home = self.moved;
+    fn rehash_bucket(&mut self, hash_of: &impl Fn(u32) -> u64) {
+        let home = self.rehashed;
         let mut at = home;
-        while let Some(bucket) = self.before.bucket(at).copied() {
-            for place in (0..PLACES).filter(|place| bucket.tags[*place] != 0) {
-                let hash = hash_of(bucket.numbers[place]);
-                if self.before.home(hash) == home {
-                    self.before.take(hash, (at, place));
-                    self.table.put(hash, bucket.numbers[place]);
+        while let Some(bucket) = self.old.bucket(at).copied() {
+            for slot in (0..BUCKET_SLOTS).filter(|slot| bucket.tags[*slot] != 0) {
+                let hash = hash_of(bucket.numbers[slot]);
+                if self.old.home_index(hash) == home {
+                    self.old.take(hash, (at, slot));
+                    self.table.put(hash, bucket.numbers[slot]);
                 }
             }
-            if bucket.passed == 0 {
+            if bucket.overflow == 0 {
                 break;
             }
             at += 1;
         }
-        self.moved += 1;
-        if self.moved == self.before.homes {
-            self.before = Table::default();
-            self.moved = 0;
-        } else if self.moved.is_multiple_of(SEGMENT) {
-            let left = self.before.segments[home / SEGMENT].take();
-            self.before.present -= usize::from(left.is_some());
+        self.rehashed += 1;
+        if self.rehashed == self.old.home_buckets {
+            self.old = Table::default();
+            self.rehashed = 0;
+        } else if self.rehashed.is_multiple_of(SEGMENT_BUCKETS) {
+            let left = self.old.segments[home / SEGMENT_BUCKETS].take();
+            self.old.allocated -= usize::from(left.is_some());
         }
     }
 
     /// Numbers that will be asked for by the next step.
     #[inline]
-    pub fn next_moved(&self) -> impl Iterator<Item = u32> {
-        let is_moving = self.moved < self.before.homes;
-        let bucket = is_moving.then(|| self.before.bucket(self.moved)).flatten();
+    pub fn next_to_rehash(&self) -> impl Iterator<Item = u32> {
+        let is_rehashing = self.rehashed < self.old.home_buckets;
+        let bucket = is_rehashing
+            .then(|| self.old.bucket(self.rehashed))
+            .flatten();
         bucket.into_iter().flat_map(|bucket| {
-            let places = (0..PLACES).filter(|place| bucket.tags[*place] != 0);
-            places.map(|place| bucket.numbers[place])
+            let slots = (0..BUCKET_SLOTS).filter(|slot| bucket.tags[*slot] != 0);
+            slots.map(|slot| bucket.numbers[slot])
         })
     }
 
     /// Bytes that the allocator gave for it.
     pub fn heap_bytes(&self) -> usize {
-        self.table.heap_bytes() + self.before.heap_bytes()
+        self.table.heap_bytes() + self.old.heap_bytes()
     }
 }
 
@@ -326,7 +331,7 @@ mod tests {
 
     /// The table grows and shrinks under numbers that are looked for all the time.
     #[test]
-    fn numbers_are_found_while_it_moves() {
+    fn lookups_succeed_during_incremental_resizes() {
         // Every seventh has the hash of its neighbour, and there are no others near.
         let hash_of = |number: u32| {
             let number = number - u32::from(number % 7 == 6);

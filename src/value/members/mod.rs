@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use index::{Index, Place};
+use index::{Index, IndexSlot};
 pub(super) use record::{Record, Shared};
 use sequence::Sequence;
 
@@ -42,7 +42,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
     }
 
     #[inline]
-    fn find(&self, hash: u64, name: &[u8]) -> Option<Place> {
+    fn find(&self, hash: u64, name: &[u8]) -> Option<IndexSlot> {
         let is_wanted = |number| {
             let record = self.records.get(number as usize);
             record.is_some_and(|record| record.name() == name)
@@ -91,40 +91,40 @@ impl<const PAIRS: bool> Members<PAIRS> {
         let (records, count) = (&self.records, self.records.len());
         self.index
             .insert(hash, number, count, |number| hash_of(records, number));
-        self.look_ahead();
+        self.prefetch_rehash();
     }
 
     /// Takes a member out; the last one takes its index.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<Record<PAIRS>> {
-        self.remove_behind(name, |_| ())
+        self.remove_with(name, |_| ())
     }
 
     /// Takes a member out behind a last look at it; the last one takes its index.
     #[inline]
-    pub(super) fn remove_behind(
+    pub(super) fn remove_with(
         &mut self,
         name: &[u8],
-        look: impl FnOnce(&Record<PAIRS>),
+        inspect: impl FnOnce(&Record<PAIRS>),
     ) -> Option<Record<PAIRS>> {
-        self.ask_for_last();
+        self.prefetch_last();
         let hash = hash(name);
         let found = self.find(hash, name)?;
-        look(self.records.get(found.number as usize)?);
+        inspect(self.records.get(found.number as usize)?);
         self.take(hash, found)
     }
 
     /// Takes the member at `index` out; the last one takes its index.
     pub(super) fn remove_at(&mut self, index: usize) -> Option<Record<PAIRS>> {
-        self.ask_for_last();
+        self.prefetch_last();
         let hash = hash(self.records.get(index)?.name());
         let found = self.index.find(hash, |number| number as usize == index)?;
         self.take(hash, found)
     }
 
-    fn take(&mut self, hash: u64, found: Place) -> Option<Record<PAIRS>> {
+    fn take(&mut self, hash: u64, found: IndexSlot) -> Option<Record<PAIRS>> {
         let last = self.records.len() as u32 - 1;
         let last_hash = hash_of(&self.records, last);
-        self.index.ask(last_hash);
+        self.index.prefetch(last_hash);
         self.index.remove(hash, found);
         let record = self.records.swap_remove(found.number as usize)?;
         self.record_bytes -= record.heap_bytes();
@@ -133,23 +133,26 @@ impl<const PAIRS: bool> Members<PAIRS> {
         }
         let (records, count) = (&self.records, self.records.len());
         self.index.shrink(count, |number| hash_of(records, number));
-        self.look_ahead();
+        self.prefetch_rehash();
         Some(record)
     }
 
     /// Asks for the memory of the member that a removal moves.
     #[inline]
-    fn ask_for_last(&self) {
+    fn prefetch_last(&self) {
         let last = self.records.len().wrapping_sub(1);
-        self.records.get(last).into_iter().for_each(Record::ask);
+        self.records
+            .get(last)
+            .into_iter()
+            .for_each(Record::prefetch);
     }
 
     /// Asks for the memory that the index's next step will need.
     #[inline]
-    fn look_ahead(&self) {
-        let numbers = self.index.next_moved();
+    fn prefetch_rehash(&self) {
+        let numbers = self.index.next_to_rehash();
         let records = numbers.filter_map(|number| self.records.get(number as usize));
-        records.for_each(Record::ask);
+        records.for_each(Record::prefetch);
     }
 
     /// The member at `index`.

@@ -6,7 +6,7 @@ use std::ptr::NonNull;
 
 use crate::rt::memory::good_size;
 
-use crate::rt::memory::ask;
+use crate::rt::memory::prefetch;
 
 /// Lengths from here on are 4 bytes more.
 const LONG: usize = 255;
@@ -150,9 +150,9 @@ impl<const PAIRS: bool> Record<PAIRS> {
 
     /// Asks for its memory.
     #[inline]
-    pub fn ask(&self) {
+    pub fn prefetch(&self) {
         // SAFETY: the record's first byte.
-        ask(unsafe { self.0.as_ref() });
+        prefetch(unsafe { self.0.as_ref() });
     }
 
     /// The name, for whoever knows how long it is there.
@@ -177,9 +177,9 @@ unsafe impl<const PAIRS: bool> Sync for Shared<PAIRS> {}
 impl<const PAIRS: bool> Shared<PAIRS> {
     /// Asks for its memory.
     #[inline]
-    pub fn ask(&self) {
+    pub fn prefetch(&self) {
         // SAFETY: by the contract of `share` it is there.
-        ask(unsafe { self.0.as_ref() });
+        prefetch(unsafe { self.0.as_ref() });
     }
 
     #[inline]
@@ -229,11 +229,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_length_comes_back() {
+    fn names_and_values_of_any_length_round_trip() {
         for name in [0, 1, 254, 255, 70_000] {
             let name = vec![b'n'; name];
-            let alone = Record::<false>::new(&name, b"");
-            assert_eq!((alone.name(), alone.value()), (&name[..], &b""[..]));
+            let name_only = Record::<false>::new(&name, b"");
+            assert_eq!((name_only.name(), name_only.value()), (&name[..], &b""[..]));
             let mut pair = Record::<true>::new(&name, b"first");
             for value in [3, 254, 254, 255, 70_000, 0] {
                 let value = vec![b'v'; value];

@@ -5,19 +5,19 @@ use std::ops::{Index, IndexMut};
 use crate::rt::memory::good_size;
 
 /// Items of a piece.
-const PIECE: usize = 1024;
+const PAGE_ITEMS: usize = 1024;
 
 /// Items by their index. All pieces but the last are full, and behind that may be one that is empty.
 #[derive(Debug, Clone)]
 pub struct Sequence<T> {
-    pieces: Vec<Vec<T>>,
+    pages: Vec<Vec<T>>,
     len: usize,
 }
 
 impl<T> Sequence<T> {
     pub const fn new() -> Self {
         Sequence {
-            pieces: Vec::new(),
+            pages: Vec::new(),
             len: 0,
         }
     }
@@ -29,22 +29,24 @@ impl<T> Sequence<T> {
 
     #[inline]
     pub fn get(&self, index: usize) -> Option<&T> {
-        self.pieces.get(index / PIECE)?.get(index % PIECE)
+        self.pages.get(index / PAGE_ITEMS)?.get(index % PAGE_ITEMS)
     }
 
     #[inline]
     pub fn get_mut(&mut self, index: usize) -> Option<&mut T> {
-        self.pieces.get_mut(index / PIECE)?.get_mut(index % PIECE)
+        self.pages
+            .get_mut(index / PAGE_ITEMS)?
+            .get_mut(index % PAGE_ITEMS)
     }
 
     pub fn push(&mut self, item: T) {
-        let at = self.len / PIECE;
-        if at == self.pieces.len() {
+        let at = self.len / PAGE_ITEMS;
+        if at == self.pages.len() {
             // Only the first begins small.
-            self.pieces
-                .push(Vec::with_capacity(if at == 0 { 4 } else { PIECE }));
+            self.pages
+                .push(Vec::with_capacity(if at == 0 { 4 } else { PAGE_ITEMS }));
         }
-        self.pieces[at].push(item);
+        self.pages[at].push(item);
         self.len += 1;
     }
 
@@ -54,22 +56,22 @@ impl<T> Sequence<T> {
         if index > last {
             return None;
         }
-        let item = self.pieces[last / PIECE].pop()?;
+        let item = self.pages[last / PAGE_ITEMS].pop()?;
         self.len = last;
         self.shrink();
         match self.get_mut(index) {
-            Some(place) => Some(std::mem::replace(place, item)),
+            Some(slot) => Some(std::mem::replace(slot, item)),
             None => Some(item),
         }
     }
 
     fn shrink(&mut self) {
-        let full = self.len / PIECE;
+        let full = self.len / PAGE_ITEMS;
         // An empty piece stays for a while: the length may go to and fro.
-        if self.pieces.len() > full + 1 && self.len % PIECE < PIECE / 2 {
-            self.pieces.truncate(full + 1);
+        if self.pages.len() > full + 1 && self.len % PAGE_ITEMS < PAGE_ITEMS / 2 {
+            self.pages.truncate(full + 1);
         }
-        if let [only] = &mut self.pieces[..]
+        if let [only] = &mut self.pages[..]
             && only.capacity() > 16
             && only.len() < only.capacity() / 4
         {
@@ -82,17 +84,17 @@ impl<T> Sequence<T> {
 
     /// Bytes that the allocator gave for the places.
     pub fn heap_bytes(&self) -> usize {
-        let bytes = |piece: &Vec<T>| match piece.capacity() {
+        let bytes = |page: &Vec<T>| match page.capacity() {
             0 => 0,
-            places => good_size(places * size_of::<T>()),
+            capacity => good_size(capacity * size_of::<T>()),
         };
-        let pieces = match self.pieces.capacity() {
+        let pages = match self.pages.capacity() {
             0 => 0,
-            places => good_size(places * size_of::<Vec<T>>()),
+            capacity => good_size(capacity * size_of::<Vec<T>>()),
         };
-        let first = self.pieces.first().map_or(0, bytes);
-        let others = self.pieces.len().saturating_sub(1);
-        pieces + first + others * good_size(PIECE * size_of::<T>())
+        let first = self.pages.first().map_or(0, bytes);
+        let others = self.pages.len().saturating_sub(1);
+        pages + first + others * good_size(PAGE_ITEMS * size_of::<T>())
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &T> + Clone {
@@ -105,14 +107,14 @@ impl<T> Index<usize> for Sequence<T> {
 
     #[inline]
     fn index(&self, index: usize) -> &T {
-        &self.pieces[index / PIECE][index % PIECE]
+        &self.pages[index / PAGE_ITEMS][index % PAGE_ITEMS]
     }
 }
 
 impl<T> IndexMut<usize> for Sequence<T> {
     #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
-        &mut self.pieces[index / PIECE][index % PIECE]
+        &mut self.pages[index / PAGE_ITEMS][index % PAGE_ITEMS]
     }
 }
 
@@ -121,31 +123,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equals_a_vector() {
+    fn sequence_matches_a_vector_model() {
         let (mut sequence, mut model) = (Sequence::new(), Vec::new());
         let mut draw = 4u64;
         let mut most = 0;
         for step in 0..40_000usize {
             draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let drawn = (draw >> 33) as usize;
-            if drawn % 8 < if step % 20_000 < 10_000 { 6 } else { 1 } {
+            let random = (draw >> 33) as usize;
+            if random % 8 < if step % 20_000 < 10_000 { 6 } else { 1 } {
                 sequence.push(step);
                 model.push(step);
             } else if !model.is_empty() {
-                let index = drawn / 8 % model.len();
+                let index = random / 8 % model.len();
                 assert_eq!(sequence.swap_remove(index), Some(model.swap_remove(index)));
             }
             most = most.max(model.len());
             if step % 500 == 0 {
                 assert!(sequence.iter().eq(&model));
                 assert_eq!(sequence.get(model.len()), None);
-                let given = sequence.pieces.iter().map(|piece| piece.capacity() * 8);
-                let given: usize = given.map(good_size).sum();
-                let places = good_size(sequence.pieces.capacity() * 24);
-                assert_eq!(sequence.heap_bytes(), given + places);
-                assert!(given <= 2 * PIECE * 8 + 4 * 8 * model.len().max(16));
+                let allocated = sequence.pages.iter().map(|page| page.capacity() * 8);
+                let allocated: usize = allocated.map(good_size).sum();
+                let table_bytes = good_size(sequence.pages.capacity() * 24);
+                assert_eq!(sequence.heap_bytes(), allocated + table_bytes);
+                assert!(allocated <= 2 * PAGE_ITEMS * 8 + 4 * 8 * model.len().max(16));
             }
         }
-        assert!(most > 3 * PIECE);
+        assert!(most > 3 * PAGE_ITEMS);
     }
 }

@@ -6,7 +6,7 @@ use std::ptr::{self, NonNull};
 
 use crate::rt::memory::good_size;
 
-use super::elements::Bytes;
+use super::elements::ElementBuffer;
 
 /// A growing string of bytes with a few facts about it, all in one allocation.
 ///
@@ -33,7 +33,7 @@ struct Head {
     flags: u8,
     count: u16,
     len: u16,
-    room: u16,
+    capacity: u16,
 }
 
 /// Most bytes of a block: their number and the allocation's size are 2 bytes.
@@ -42,7 +42,7 @@ const BYTES_MAX: usize = 48_000;
 const _: () = assert!(good_size(BYTES_MAX + size_of::<Head>()) <= u16::MAX as usize);
 
 /// Allocations up to this size are not given back in part.
-const ROOM_MIN: usize = 64;
+const CAPACITY_MIN: usize = 64;
 
 // SAFETY: a block owns its memory, which nothing else points to.
 unsafe impl Send for Block {}
@@ -54,14 +54,14 @@ impl Block {
     pub const HEAD: usize = size_of::<Head>();
 
     pub fn new(flags: u8) -> Self {
-        let room = good_size(Self::HEAD);
-        let mut block = Block(allocate(room));
+        let capacity = good_size(Self::HEAD);
+        let mut block = Block(allocate(capacity));
         block.set_head(Head {
             form: 0,
             flags,
             count: 0,
             len: 0,
-            room: room as u16,
+            capacity: capacity as u16,
         });
         block
     }
@@ -115,37 +115,40 @@ impl Block {
         unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(Self::HEAD), len) }
     }
 
-    /// Puts `parts`, one behind the other, in the place of `gone` bytes at `at`. O(what lies behind).
+    /// Puts `parts`, one behind the other, in the place of `removed` bytes at `at`. O(what lies behind).
     ///
     /// # Panics
     /// When there are no such bytes, or more than 48,000 would come of it.
-    pub fn splice<const N: usize>(&mut self, at: usize, gone: usize, parts: [&[u8]; N]) {
+    pub fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
         let head = self.head();
         let len = head.len as usize;
-        assert!(at <= len && gone <= len - at, "beyond the end of a block");
-        let coming: usize = parts.iter().map(|part| part.len()).sum();
-        let tail = len - at - gone;
-        let new_len = at + coming + tail;
+        assert!(
+            at <= len && removed <= len - at,
+            "beyond the end of a block"
+        );
+        let inserted: usize = parts.iter().map(|part| part.len()).sum();
+        let tail = len - at - removed;
+        let new_len = at + inserted + tail;
         assert!(new_len <= BYTES_MAX, "a packed collection is small");
-        let (room, needed) = (head.room as usize, Self::HEAD + new_len);
+        let (capacity, needed) = (head.capacity as usize, Self::HEAD + new_len);
         let old = self.0;
-        let mut new_room = room;
-        if needed > room || (needed <= room / 2 && room > ROOM_MIN) {
-            new_room = good_size(needed);
-            self.0 = allocate(new_room);
+        let mut new_capacity = capacity;
+        if needed > capacity || (needed <= capacity / 2 && capacity > CAPACITY_MIN) {
+            new_capacity = good_size(needed);
+            self.0 = allocate(new_capacity);
         }
         // SAFETY: `old` has HEAD + len bytes at least and the new memory HEAD + new_len; the ranges follow
         // from the lengths checked above. The tail is moved first, as the two may be one; `parts` borrow
         // from elsewhere, because this block is borrowed for changing.
         unsafe {
             let (old, new) = (old.as_ptr(), self.0.as_ptr());
-            if coming != gone || new != old {
-                let from = old.add(Self::HEAD + at + gone);
-                ptr::copy(from, new.add(Self::HEAD + at + coming), tail);
+            if inserted != removed || new != old {
+                let from = old.add(Self::HEAD + at + removed);
+                ptr::copy(from, new.add(Self::HEAD + at + inserted), tail);
             }
             if new != old {
                 ptr::copy_nonoverlapping(old, new, Self::HEAD + at);
-                release(old, room);
+                release(old, capacity);
             }
             let mut to = new.add(Self::HEAD + at);
             for part in parts {
@@ -155,7 +158,7 @@ impl Block {
         }
         self.set_head(Head {
             len: new_len as u16,
-            room: new_room as u16,
+            capacity: new_capacity as u16,
             ..head
         });
     }
@@ -163,11 +166,11 @@ impl Block {
     /// Bytes that the allocator gave for it.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
-        self.head().room as usize
+        self.head().capacity as usize
     }
 }
 
-impl Bytes for Block {
+impl ElementBuffer for Block {
     #[inline]
     fn bytes(&self) -> &[u8] {
         Block::bytes(self)
@@ -179,8 +182,8 @@ impl Bytes for Block {
     }
 
     #[inline]
-    fn splice<const N: usize>(&mut self, at: usize, gone: usize, parts: [&[u8]; N]) {
-        Block::splice(self, at, gone, parts);
+    fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
+        Block::splice(self, at, removed, parts);
     }
 
     #[inline]
@@ -243,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equals_a_vector() {
+    fn block_matches_a_vector_model() {
         let mut draw = 5u64;
         let mut below = |bound: usize| {
             draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -252,15 +255,15 @@ mod tests {
         let (mut block, mut model) = (Block::new(3), Vec::new());
         for step in 0..4000 {
             let at = below(model.len() + 1);
-            let gone = below((model.len() - at).min(50) + 1);
+            let removed = below((model.len() - at).min(50) + 1);
             let part = vec![step as u8; below(if step % 1000 < 500 { 90 } else { 20 })];
-            block.splice(at, gone, [&part, b"-"]);
-            model.splice(at..at + gone, part.into_iter().chain([b'-']));
+            block.splice(at, removed, [&part, b"-"]);
+            model.splice(at..at + removed, part.into_iter().chain([b'-']));
             block.set_count(step);
             assert_eq!(block.bytes(), model);
             assert_eq!((block.flags(), block.count()), (3, step));
             let needed = good_size(Block::HEAD + model.len());
-            assert!((needed..=needed.max(ROOM_MIN) * 2).contains(&block.heap_bytes()));
+            assert!((needed..=needed.max(CAPACITY_MIN) * 2).contains(&block.heap_bytes()));
             if step % 100 == 0 {
                 block = block.clone();
             }

@@ -8,14 +8,14 @@
 //! A string takes what it takes in a listpack of Redis, whose limits count those bytes.
 
 /// What elements are packed into.
-pub trait Bytes {
+pub trait ElementBuffer {
     fn bytes(&self) -> &[u8];
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Puts `parts`, one behind the other, in the place of `gone` bytes at `at`.
-    fn splice<const N: usize>(&mut self, at: usize, gone: usize, parts: [&[u8]; N]);
+    /// Puts `parts`, one behind the other, in the place of `removed` bytes at `at`.
+    fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]);
 
-    /// Elements, as [`Bytes::set_count`] said.
+    /// Elements, as [`ElementBuffer::set_count`] said.
     fn count(&self) -> usize;
     fn set_count(&mut self, count: usize);
 }
@@ -97,8 +97,8 @@ pub const fn element_bytes(len: usize) -> usize {
     length + tail_bytes(length)
 }
 
-/// Puts a string before the element that begins at `at`, in the place of `gone` bytes.
-fn put(block: &mut impl Bytes, at: usize, gone: usize, bytes: &[u8]) {
+/// Puts a string before the element that begins at `at`, in the place of `removed` bytes.
+fn put(block: &mut impl ElementBuffer, at: usize, removed: usize, bytes: &[u8]) {
     let (mut head, mut tail) = ([0; 5], [0; 5]);
     let head = &mut head[..head_bytes(bytes.len())];
     match head {
@@ -118,11 +118,11 @@ fn put(block: &mut impl Bytes, at: usize, gone: usize, bytes: &[u8]) {
             *byte |= 128;
         }
     }
-    block.splice(at, gone, [head, bytes, tail]);
+    block.splice(at, removed, [head, bytes, tail]);
 }
 
 /// The element number `index`, which is there, reached from the nearer end.
-fn locate(block: &impl Bytes, index: usize) -> Span {
+fn locate(block: &impl ElementBuffer, index: usize) -> Span {
     let (packed, count) = (block.bytes(), block.count());
     if index <= count / 2 {
         let start = (0..index).fold(0, |start, _| match packed[start] {
@@ -141,7 +141,7 @@ fn locate(block: &impl Bytes, index: usize) -> Span {
 }
 
 /// Where the element number `index` begins; behind all where there is none.
-pub fn start_of(block: &impl Bytes, index: usize) -> usize {
+pub fn start_of(block: &impl ElementBuffer, index: usize) -> usize {
     match index < block.count() {
         true => locate(block, index).start,
         false => block.bytes().len(),
@@ -149,7 +149,7 @@ pub fn start_of(block: &impl Bytes, index: usize) -> usize {
 }
 
 #[inline]
-pub fn push(block: &mut impl Bytes, end: End, bytes: &[u8]) {
+pub fn push(block: &mut impl ElementBuffer, end: End, bytes: &[u8]) {
     let at = match end {
         End::Front => 0,
         End::Back => block.bytes().len(),
@@ -160,52 +160,56 @@ pub fn push(block: &mut impl Bytes, end: End, bytes: &[u8]) {
 
 /// Takes an element off an end, and hands it over before it goes.
 #[inline]
-pub fn pop<R>(block: &mut impl Bytes, end: End, keep: impl FnOnce(&[u8]) -> R) -> Option<R> {
+pub fn pop<R>(
+    block: &mut impl ElementBuffer,
+    end: End,
+    convert: impl FnOnce(&[u8]) -> R,
+) -> Option<R> {
     let packed = block.bytes();
     let span = match end {
         _ if packed.is_empty() => return None,
         End::Front => span(packed, 0),
         End::Back => span_before(packed, packed.len()),
     };
-    let kept = keep(&packed[span.bytes..span.tail]);
+    let converted = convert(&packed[span.bytes..span.tail]);
     block.splice(span.start, span.end - span.start, []);
     block.set_count(block.count() - 1);
-    Some(kept)
+    Some(converted)
 }
 
-pub fn get(block: &impl Bytes, index: usize) -> Option<&[u8]> {
+pub fn get(block: &impl ElementBuffer, index: usize) -> Option<&[u8]> {
     let span = (index < block.count()).then(|| locate(block, index))?;
     Some(&block.bytes()[span.bytes..span.tail])
 }
 
-/// Replaces the element number `index`, which is there, unless it takes more than `room` bytes more.
+/// Replaces the element number `index`, which is there, unless it takes more than `free_bytes` bytes more.
 /// Answers whether it did.
-pub fn set(block: &mut impl Bytes, index: usize, bytes: &[u8], room: usize) -> bool {
+pub fn set(block: &mut impl ElementBuffer, index: usize, bytes: &[u8], free_bytes: usize) -> bool {
     let span = locate(block, index);
     let old = span.end - span.start;
-    let is_room = element_bytes(bytes.len()) <= old + room;
-    if is_room {
+    let fits = element_bytes(bytes.len()) <= old + free_bytes;
+    if fits {
         put(block, span.start, old, bytes);
     }
-    is_room
+    fits
 }
 
 /// Puts an element before the one at `index`, or last.
-pub fn insert(block: &mut impl Bytes, index: usize, bytes: &[u8]) {
+pub fn insert(block: &mut impl ElementBuffer, index: usize, bytes: &[u8]) {
     let at = start_of(block, index);
     put(block, at, 0, bytes);
     block.set_count(block.count() + 1);
 }
 
 /// Takes the element number `index` out, which is there.
-pub fn take(block: &mut impl Bytes, index: usize) {
+pub fn take(block: &mut impl ElementBuffer, index: usize) {
     let span = locate(block, index);
     block.splice(span.start, span.end - span.start, []);
     block.set_count(block.count() - 1);
 }
 
 /// Keeps the elements `start..end` only, which are there.
-pub fn trim(block: &mut impl Bytes, start: usize, end: usize) {
+pub fn trim(block: &mut impl ElementBuffer, start: usize, end: usize) {
     let (from, to) = (start_of(block, start), start_of(block, end));
     block.splice(to, block.bytes().len() - to, []);
     block.splice(0, from, []);
@@ -213,51 +217,56 @@ pub fn trim(block: &mut impl Bytes, start: usize, end: usize) {
 }
 
 /// Appends the elements that are packed elsewhere.
-pub fn append(block: &mut impl Bytes, other: &impl Bytes) {
+pub fn append(block: &mut impl ElementBuffer, other: &impl ElementBuffer) {
     block.splice(block.bytes().len(), 0, [other.bytes()]);
     block.set_count(block.count() + other.count());
 }
 
 /// Takes out up to `limit` elements equal to `bytes`, those at the end `from` first. Answers how many.
-pub fn remove_equal(block: &mut impl Bytes, bytes: &[u8], limit: usize, from: End) -> usize {
+pub fn remove_equal(
+    block: &mut impl ElementBuffer,
+    bytes: &[u8],
+    limit: usize,
+    from: End,
+) -> usize {
     let equal = iter(block).filter(|element| *element == bytes).count();
-    let gone = equal.min(limit);
-    if gone == 0 {
+    let removed = equal.min(limit);
+    if removed == 0 {
         return 0;
     }
     // Those in front that stay.
-    let mut spared = match from {
+    let mut to_skip = match from {
         End::Front => 0,
-        End::Back => equal - gone,
+        End::Back => equal - removed,
     };
-    let (mut left, mut to, mut at) = (gone, 0, 0);
+    let (mut left, mut to, mut at) = (removed, 0, 0);
     let packed = block.bytes_mut();
     while at < packed.len() {
         let span = span(packed, at);
         at = span.end;
         if left > 0 && packed[span.bytes..span.tail] == *bytes {
-            if spared == 0 {
+            if to_skip == 0 {
                 left -= 1;
                 continue;
             }
-            spared -= 1;
+            to_skip -= 1;
         }
         packed.copy_within(span.start..span.end, to);
         to += span.end - span.start;
     }
     block.splice(to, block.bytes().len() - to, []);
-    block.set_count(block.count() - gone);
-    gone
+    block.set_count(block.count() - removed);
+    removed
 }
 
 /// All elements in order.
 #[inline]
-pub fn iter(block: &impl Bytes) -> Elements<'_> {
+pub fn iter(block: &impl ElementBuffer) -> Elements<'_> {
     Elements(block.bytes())
 }
 
 /// The elements from number `start` on.
-pub fn iter_from(block: &impl Bytes, start: usize) -> Elements<'_> {
+pub fn iter_from(block: &impl ElementBuffer, start: usize) -> Elements<'_> {
     Elements(&block.bytes()[start_of(block, start)..])
 }
 

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equals_a_vector() {
+    fn integers_match_a_vector_model() {
         let mut draw = 9u64;
         let mut below = |bound: u64| {
             draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -2,7 +2,7 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 48 for 16 members | above [`PLAIN_MAX`] members the index: 16 tags of a byte, 16 places of 2 bytes |
+//! | 48 for 16 members | above [`UNINDEXED_MAX`] members the index: 16 tags of a byte, 16 places of 2 bytes |
 //! | .. | records |
 //!
 //! A record is the length of the name, that of the value where there are values (`PAIRS`), and then both. A
@@ -16,7 +16,7 @@
 use super::{Block, Full, PACKED_BYTES_MAX, PACKED_MAX};
 
 /// Members up to which walking over the records is faster than asking an index.
-pub const PLAIN_MAX: usize = 16;
+pub const UNINDEXED_MAX: usize = 16;
 
 /// Members of a group of the index, and its bytes.
 const GROUP: usize = 16;
@@ -93,7 +93,7 @@ impl Lengths {
 /// Bytes of the index of so many members.
 #[inline]
 fn index_bytes(count: usize) -> usize {
-    if count <= PLAIN_MAX {
+    if count <= UNINDEXED_MAX {
         0
     } else {
         count.div_ceil(GROUP) * GROUP_BYTES
@@ -101,7 +101,7 @@ fn index_bytes(count: usize) -> usize {
 }
 
 #[inline]
-fn place_at(index: usize) -> usize {
+fn offset_at(index: usize) -> usize {
     index / GROUP * GROUP_BYTES + GROUP + index % GROUP * 2
 }
 
@@ -127,7 +127,7 @@ pub struct Found {
 #[inline]
 pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<Found> {
     let (bytes, count) = (block.bytes(), block.count());
-    if count > PLAIN_MAX {
+    if count > UNINDEXED_MAX {
         return find_indexed::<PAIRS>(bytes, count, name);
     }
     let mut start = 0;
@@ -181,8 +181,8 @@ pub fn locate<const PAIRS: bool>(block: &Block, index: usize) -> Option<Found> {
     }
     let records = &bytes[index_bytes(count)..];
     let mut start = 0;
-    if count > PLAIN_MAX {
-        start = u16_at(bytes, place_at(index));
+    if count > UNINDEXED_MAX {
+        start = u16_at(bytes, offset_at(index));
     } else {
         for _ in 0..index {
             start = span::<PAIRS>(records, start).end;
@@ -240,11 +240,11 @@ pub fn push<const PAIRS: bool>(
     if count == PACKED_MAX || block.bytes().len().saturating_add(lengths) > PACKED_BYTES_MAX {
         return Err(Full);
     }
-    if count >= PLAIN_MAX {
+    if count >= UNINDEXED_MAX {
         extend_index::<PAIRS>(block, count);
         let index = index_bytes(count + 1);
-        let place = (block.bytes().len() - tail - index) as u16;
-        set_entry(block.bytes_mut(), count, tag(name), place);
+        let offset = (block.bytes().len() - tail - index) as u16;
+        set_entry(block.bytes_mut(), count, tag(name), offset);
     }
     let lengths = Lengths::new::<PAIRS>(name.len(), value.len());
     let end = block.bytes().len() - tail;
@@ -274,9 +274,9 @@ fn extend_index<const PAIRS: bool>(block: &mut Block, count: usize) {
 }
 
 #[inline]
-fn set_entry(index: &mut [u8], member: usize, tag: u8, place: u16) {
+fn set_entry(index: &mut [u8], member: usize, tag: u8, offset: u16) {
     index[tag_at(member)] = tag;
-    index[place_at(member)..place_at(member) + 2].copy_from_slice(&place.to_le_bytes());
+    index[offset_at(member)..offset_at(member) + 2].copy_from_slice(&offset.to_le_bytes());
 }
 
 /// Gives a member that was found another value.
@@ -299,21 +299,21 @@ pub fn replace<const PAIRS: bool>(
     let lengths = Lengths::new::<PAIRS>(name.len(), value.len());
     let parts = [lengths.bytes(), name, value];
     let new: usize = parts.iter().map(|part| part.len()).sum();
-    let gone = span.end - span.start;
-    block.splice(records + span.start, gone, parts);
-    move_places(block, index + 1..count, new as isize - gone as isize);
+    let removed = span.end - span.start;
+    block.splice(records + span.start, removed, parts);
+    shift_offsets(block, index + 1..count, new as isize - removed as isize);
     Ok(())
 }
 
 /// Moves the places of `members` in the index, where there is one.
-fn move_places(block: &mut Block, members: std::ops::Range<usize>, by: isize) {
+fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, by: isize) {
     if index_bytes(block.count()) == 0 || by == 0 {
         return;
     }
     let bytes = block.bytes_mut();
     for member in members {
-        let place = u16_at(bytes, place_at(member)).wrapping_add_signed(by) as u16;
-        bytes[place_at(member)..place_at(member) + 2].copy_from_slice(&place.to_le_bytes());
+        let offset = u16_at(bytes, offset_at(member)).wrapping_add_signed(by) as u16;
+        bytes[offset_at(member)..offset_at(member) + 2].copy_from_slice(&offset.to_le_bytes());
     }
 }
 
@@ -322,7 +322,7 @@ fn move_places(block: &mut Block, members: std::ops::Range<usize>, by: isize) {
 pub fn remove<const PAIRS: bool>(block: &mut Block, name: &[u8]) -> bool {
     let found = find::<PAIRS>(block, name);
     if let Some(found) = found {
-        take_out::<PAIRS>(block, found, NO_TAIL);
+        remove_found::<PAIRS>(block, found, NO_TAIL);
     }
     found.is_some()
 }
@@ -330,38 +330,44 @@ pub fn remove<const PAIRS: bool>(block: &mut Block, name: &[u8]) -> bool {
 /// Takes the member number `index` out; the last one takes its number.
 pub fn remove_at<const PAIRS: bool>(block: &mut Block, index: usize) {
     if let Some(found) = locate::<PAIRS>(block, index) {
-        take_out::<PAIRS>(block, found, NO_TAIL);
+        remove_found::<PAIRS>(block, found, NO_TAIL);
     }
 }
 
 /// Takes a member out that was found; the last one takes its number.
-pub fn take_out<const PAIRS: bool>(block: &mut Block, found: Found, (tail, new_tail): Tail<'_>) {
+pub fn remove_found<const PAIRS: bool>(
+    block: &mut Block,
+    found: Found,
+    (tail, new_tail): Tail<'_>,
+) {
     let Found { index, span } = found;
     let count = block.count();
     let last = count - 1;
     let records = index_bytes(count);
-    let mut gone_at = records + span.start;
-    let gone = span.end - span.start;
+    let mut removed_at = records + span.start;
+    let removed = span.end - span.start;
     if index < last {
         let end = block.bytes().len() - tail - records;
         let start = match records {
             0 => (index..last).fold(span.start, |start, _| {
                 self::span::<PAIRS>(block.bytes(), start).end
             }),
-            _ => u16_at(block.bytes(), place_at(last)),
+            _ => u16_at(block.bytes(), offset_at(last)),
         };
         let moved = end - start;
         block.bytes_mut()[records + span.start..records + end].rotate_right(moved);
-        gone_at += moved;
-        move_places(block, index + 1..last, moved as isize - gone as isize);
+        removed_at += moved;
+        shift_offsets(block, index + 1..last, moved as isize - removed as isize);
         if records > 0 {
             let bytes = block.bytes_mut();
             bytes[tag_at(index)] = bytes[tag_at(last)];
         }
     }
     let end = block.bytes().len() - tail;
-    block.bytes_mut().copy_within(gone_at + gone..end, gone_at);
-    block.splice(end - gone, gone + tail, [new_tail]);
+    block
+        .bytes_mut()
+        .copy_within(removed_at + removed..end, removed_at);
+    block.splice(end - removed, removed + tail, [new_tail]);
     block.set_count(last);
     let records_after = index_bytes(last);
     if records_after != records {
@@ -371,25 +377,25 @@ pub fn take_out<const PAIRS: bool>(block: &mut Block, found: Found, (tail, new_t
 
 /// Members by their number, each in O(1).
 #[derive(Debug, Clone)]
-pub struct Numbered<'b, const PAIRS: bool> {
+pub struct RandomAccess<'b, const PAIRS: bool> {
     bytes: &'b [u8],
     records: &'b [u8],
     /// Where they begin when no index says it.
-    starts: [u16; PLAIN_MAX],
+    starts: [u16; UNINDEXED_MAX],
 }
 
-impl<'b, const PAIRS: bool> Numbered<'b, PAIRS> {
+impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
     pub fn new(block: &'b Block) -> Self {
         let (bytes, count) = (block.bytes(), block.count());
         let records = &bytes[index_bytes(count)..];
-        let (mut starts, mut next) = ([0; PLAIN_MAX], 0);
-        if count <= PLAIN_MAX {
+        let (mut starts, mut next) = ([0; UNINDEXED_MAX], 0);
+        if count <= UNINDEXED_MAX {
             for start in &mut starts[..count] {
                 *start = next as u16;
                 next = span::<PAIRS>(records, next).end;
             }
         }
-        Numbered {
+        RandomAccess {
             bytes,
             records,
             starts,
@@ -401,7 +407,7 @@ impl<'b, const PAIRS: bool> Numbered<'b, PAIRS> {
     pub fn at(&self, index: usize) -> (&'b [u8], &'b [u8]) {
         let start = match self.bytes.len() == self.records.len() {
             true => self.starts[index] as usize,
-            false => u16_at(self.bytes, place_at(index)),
+            false => u16_at(self.bytes, offset_at(index)),
         };
         let span = span::<PAIRS>(self.records, start);
         (

@@ -2,7 +2,7 @@
 
 use crate::rt::memory::good_size;
 
-use super::elements::{self, Bytes, End};
+use super::elements::{self, ElementBuffer, End};
 
 /// Bytes that a run has room for, unless its only element is longer: few enough that a change in it moves
 /// little, enough that reaching an index goes by few runs.
@@ -21,10 +21,10 @@ pub struct Run {
 impl Run {
     /// An empty one that grows from this end on, with room for an element of `needed` bytes.
     pub fn new(end: End, needed: usize) -> Self {
-        let room = needed.max(RUN_BYTES);
-        let mut memory = Vec::with_capacity(room);
+        let capacity = needed.max(RUN_BYTES);
+        let mut memory = Vec::with_capacity(capacity);
         if end == End::Front {
-            memory.resize(room, 0);
+            memory.resize(capacity, 0);
         }
         Run {
             start: memory.len() as u32,
@@ -35,7 +35,7 @@ impl Run {
 
     /// Whether `needed` bytes more fit at an end.
     #[inline]
-    pub fn has_room_at(&self, end: End, needed: usize) -> bool {
+    pub fn fits_at(&self, end: End, needed: usize) -> bool {
         match end {
             End::Front => self.start as usize >= needed,
             End::Back => self.memory.capacity() - self.memory.len() >= needed,
@@ -44,19 +44,19 @@ impl Run {
 
     /// Bytes that fit in all.
     #[inline]
-    pub fn room(&self) -> usize {
+    pub fn free_bytes(&self) -> usize {
         self.memory.capacity() - self.bytes().len()
     }
 
     /// Cuts the elements from number `index` on off.
     pub fn split_off(&mut self, index: usize) -> Run {
         let at = elements::start_of(self, index);
-        let mut behind = Run::new(End::Back, self.bytes().len() - at);
-        behind.splice(0, 0, [&self.bytes()[at..]]);
-        behind.set_count(self.count() - index);
+        let mut tail = Run::new(End::Back, self.bytes().len() - at);
+        tail.splice(0, 0, [&self.bytes()[at..]]);
+        tail.set_count(self.count() - index);
         self.splice(at, self.bytes().len() - at, []);
         self.set_count(index);
-        behind
+        tail
     }
 
     /// Bytes that the allocator gave for it.
@@ -75,7 +75,7 @@ impl Run {
     }
 }
 
-impl Bytes for Run {
+impl ElementBuffer for Run {
     #[inline]
     fn bytes(&self) -> &[u8] {
         &self.memory[self.start as usize..]
@@ -87,27 +87,27 @@ impl Bytes for Run {
     }
 
     #[inline]
-    fn splice<const N: usize>(&mut self, at: usize, gone: usize, parts: [&[u8]; N]) {
-        let coming: usize = parts.iter().map(|part| part.len()).sum();
+    fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
+        let inserted: usize = parts.iter().map(|part| part.len()).sum();
         let mut to = self.start as usize + at;
-        if at == 0 && coming <= to + gone {
-            to = to + gone - coming;
+        if at == 0 && inserted <= to + removed {
+            to = to + removed - inserted;
             self.start = to as u32;
         } else {
-            if self.start > 0 && self.memory.len() + coming > self.memory.capacity() + gone {
+            if self.start > 0 && self.memory.len() + inserted > self.memory.capacity() + removed {
                 self.memory.drain(..self.start as usize);
                 self.start = 0;
                 to = at;
             }
-            let (tail, len) = (to + gone, self.memory.len());
-            if coming > gone {
-                self.memory.reserve_exact(coming - gone);
-                self.memory.resize(len + coming - gone, 0);
+            let (tail, len) = (to + removed, self.memory.len());
+            if inserted > removed {
+                self.memory.reserve_exact(inserted - removed);
+                self.memory.resize(len + inserted - removed, 0);
             }
-            if tail < len && coming != gone {
-                self.memory.copy_within(tail..len, to + coming);
+            if tail < len && inserted != removed {
+                self.memory.copy_within(tail..len, to + inserted);
             }
-            self.memory.truncate(len + coming - gone);
+            self.memory.truncate(len + inserted - removed);
         }
         for part in parts {
             self.memory[to..to + part.len()].copy_from_slice(part);

@@ -3,14 +3,14 @@
 //!
 //! A whole score takes the 1 to 6 bytes that it needs, any other 8.
 
-use super::records::{self, Numbered, PLAIN_MAX};
+use super::records::{self, RandomAccess, UNINDEXED_MAX};
 use super::{Block, Full, PACKED_MAX};
 
 // Numbers are a byte.
 const _: () = assert!(PACKED_MAX <= 256);
 
 /// Whole scores below this take fewer bytes than a double.
-const WHOLE_MAX: u64 = 1 << 47;
+const INTEGER_MAX: u64 = 1 << 47;
 
 /// A score as it is packed.
 struct Packed([u8; 8], usize);
@@ -18,11 +18,11 @@ struct Packed([u8; 8], usize);
 impl Packed {
     #[inline]
     fn new(score: f64) -> Self {
-        let whole = score as i64;
-        if whole as f64 == score && whole.unsigned_abs() < WHOLE_MAX {
+        let integer = score as i64;
+        if integer as f64 == score && integer.unsigned_abs() < INTEGER_MAX {
             // Its bits and one for the sign.
-            let bits = 65 - (whole ^ whole >> 63).leading_zeros() as usize;
-            return Packed(whole.to_le_bytes(), bits.div_ceil(8));
+            let bits = 65 - (integer ^ integer >> 63).leading_zeros() as usize;
+            return Packed(integer.to_le_bytes(), bits.div_ceil(8));
         }
         Packed(score.to_le_bytes(), 8)
     }
@@ -84,14 +84,14 @@ pub fn iter(block: &Block) -> impl ExactSizeIterator<Item = (&[u8], f64)> {
 /// not.
 #[inline]
 pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> usize {
-    if block.count() <= PLAIN_MAX {
+    if block.count() <= UNINDEXED_MAX {
         // Where one has to walk, their order does not help.
         let members = iter(block);
         return members
             .filter(|(member, score)| before(member, *score))
             .count();
     }
-    let numbered = Numbered::<true>::new(block);
+    let numbered = RandomAccess::<true>::new(block);
     order(block).partition_point(|number| {
         let (member, score) = numbered.at(*number as usize);
         before(member, unpack(score))
@@ -122,9 +122,9 @@ pub fn range(
     start: usize,
     end: usize,
 ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
-    let numbered = Numbered::<true>::new(block);
+    let members = RandomAccess::<true>::new(block);
     order(block)[start..end].iter().map(move |number| {
-        let (member, score) = numbered.at(*number as usize);
+        let (member, score) = members.at(*number as usize);
         (member, unpack(score))
     })
 }
@@ -134,11 +134,11 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
     let packed = Packed::new(score);
     let Some(found) = records::find::<true>(block, member) else {
         let (rank, count) = (rank_of(block, member, score), block.count());
-        let (before, behind) = order(block).split_at(rank);
+        let (before, after) = order(block).split_at(rank);
         let mut order = [0; PACKED_MAX + 1];
         order[..rank].copy_from_slice(before);
         order[rank] = count as u8;
-        order[rank + 1..][..behind.len()].copy_from_slice(behind);
+        order[rank + 1..][..after.len()].copy_from_slice(after);
         records::push::<true>(block, member, packed.bytes(), (count, &order[..=count]))?;
         return Ok(None);
     };
@@ -165,7 +165,7 @@ pub fn remove(block: &mut Block, member: &[u8]) -> Option<f64> {
     let found = records::find::<true>(block, member)?;
     let score = unpack(records::value(block, found));
     let rank = rank_of_number(block, found.index)?;
-    take_out(block, found, rank);
+    remove_found(block, found, rank);
     Some(score)
 }
 
@@ -174,20 +174,20 @@ pub fn remove_at(block: &mut Block, rank: usize) {
     let number = order(block).get(rank).copied();
     let found = number.and_then(|number| records::locate::<true>(block, number as usize));
     if let Some(found) = found {
-        take_out(block, found, rank);
+        remove_found(block, found, rank);
     }
 }
 
-fn take_out(block: &mut Block, found: records::Found, rank: usize) {
+fn remove_found(block: &mut Block, found: records::Found, rank: usize) {
     let last = block.count() - 1;
     let mut order = [0; PACKED_MAX];
     order[..=last].copy_from_slice(self::order(block));
     order.copy_within(rank + 1..=last, rank);
     // The last member takes the number of the one that goes.
-    if let Some(place) = memchr::memchr(last as u8, &order[..last]) {
-        order[place] = found.index as u8;
+    if let Some(position) = memchr::memchr(last as u8, &order[..last]) {
+        order[position] = found.index as u8;
     }
-    records::take_out::<true>(block, found, (last + 1, &order[..last]));
+    records::remove_found::<true>(block, found, (last + 1, &order[..last]));
 }
 
 #[cfg(test)]
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_come_back_in_few_bytes() {
+    fn scores_round_trip_in_minimal_bytes() {
         for (score, bytes) in [
             (0.0, 1),
             (127.0, 1),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn equals_a_vector() {
+    fn scored_members_match_a_vector_model() {
         let mut draw = 8u64;
         let mut below = |bound: usize| {
             draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -228,27 +228,27 @@ mod tests {
             let mut member = format!("{}", below(400)).into_bytes();
             member.resize(member.len() + below(2) * below(9), b'.');
             let score = [1.0, 0.25, 3000.0][below(3)] * (below(30) as f64 - 9.0);
-            let place = model.iter().position(|(found, _)| *found == member);
+            let position = model.iter().position(|(found, _)| *found == member);
             if below(10) < if step % 4000 < 2800 { 8 } else { 3 } {
                 match insert(&mut block, &member, score) {
                     Ok(before) => {
-                        assert_eq!(before, place.map(|place| model[place].1));
-                        match place {
-                            Some(place) => model[place].1 = score,
+                        assert_eq!(before, position.map(|position| model[position].1));
+                        match position {
+                            Some(position) => model[position].1 = score,
                             None => model.push((member, score)),
                         }
                     }
                     Err(Full) => full += 1,
                 }
             } else if step % 2 == 0 {
-                let gone = place.map(|place| model.swap_remove(place).1);
-                assert_eq!(remove(&mut block, &member), gone);
+                let removed = position.map(|position| model.swap_remove(position).1);
+                assert_eq!(remove(&mut block, &member), removed);
             } else if !model.is_empty() {
                 let rank = below(model.len());
                 let name = range(&block, rank, rank + 1).next().unwrap().0.to_vec();
                 remove_at(&mut block, rank);
-                let place = model.iter().position(|(found, _)| *found == name);
-                model.swap_remove(place.unwrap());
+                let position = model.iter().position(|(found, _)| *found == name);
+                model.swap_remove(position.unwrap());
             }
             if step % 40 == 0 || model.len().abs_diff(16) < 2 {
                 check(&block, &model);
@@ -263,8 +263,8 @@ mod tests {
         let mut ranked: Vec<_> = pairs.collect();
         ranked.sort_by(|a, b| a.1.total_cmp(&b.1).then_with(|| a.0.cmp(b.0)));
         assert!(range(block, 0, ranked.len()).eq(ranked.iter().copied()));
-        for (place, (member, score)) in ranked.iter().enumerate() {
-            assert_eq!(rank(block, member), Some((place, *score)));
+        for (position, (member, score)) in ranked.iter().enumerate() {
+            assert_eq!(rank(block, member), Some((position, *score)));
         }
     }
 }

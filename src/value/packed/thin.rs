@@ -82,7 +82,7 @@ impl<L> Thin<L> {
     }
 
     /// Moves the block to another place in memory where its own `is_sparse`. A large form stays.
-    pub fn settle(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+    pub fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         if is_sparse(self.0.as_ptr())
             && let ViewMut::Packed(block) = self.view_mut()
         {

@@ -85,10 +85,10 @@ pub(super) fn bytes_max(limits: &EncodingLimits) -> usize {
 }
 
 /// A setting, of which 0 means that there is no limit, within what is possible here.
-fn bounded(setting: usize, most: usize) -> usize {
+fn bounded(setting: usize, max: usize) -> usize {
     match setting {
-        0 => most,
-        _ => setting.min(most),
+        0 => max,
+        _ => setting.min(max),
     }
 }
 
@@ -113,7 +113,7 @@ impl Block {
 
     /// Whether an entry whose fields take so many bytes is to come into this block, and not into a new
     /// one.
-    pub fn has_room(&self, field_bytes: usize, limits: &EncodingLimits) -> bool {
+    pub fn fits(&self, field_bytes: usize, limits: &EncodingLimits) -> bool {
         let entries_max = bounded(limits.stream_entries, STREAM_BLOCK_ENTRIES_MAX);
         self.bytes.len() + NUMBERS_BYTES_MAX + field_bytes <= bytes_max(limits)
             && ((self.live + self.dead) as usize) < entries_max
@@ -127,7 +127,7 @@ impl Block {
     ) {
         let names = fields.clone().map(|(name, _)| name);
         let values = fields.map(|(_, value)| value);
-        let list = self.list_of(names.clone());
+        let list = self.find_list(names.clone());
         let head = list.unwrap_or(0) << 1;
         let ms = id.ms - self.first.ms;
         let seq = id.seq - if ms == 0 { self.first.seq } else { 0 };
@@ -143,7 +143,7 @@ impl Block {
             put_number(number, &mut self.bytes);
         }
         if list.is_none() {
-            self.note_list(self.bytes.len());
+            self.cache_list(self.bytes.len());
             put_number(names_bytes as u64, &mut self.bytes);
             names.for_each(|name| put_text(name, &mut self.bytes));
         }
@@ -154,8 +154,8 @@ impl Block {
 
     /// The entries that are there, in order.
     pub fn entries(&self) -> impl Iterator<Item = StreamEntry<'_>> {
-        let there = self.records().filter(|record| !record.is_deleted);
-        there.map(|record| record.entry)
+        let live = self.records().filter(|record| !record.is_deleted);
+        live.map(|record| record.entry)
     }
 
     /// Deletes an entry. Answers whether it was there.
@@ -164,16 +164,16 @@ impl Block {
         let found = records.find(|record| record.entry.id == id && !record.is_deleted);
         let head_at = found.map(|record| record.head_at);
         drop(records);
-        head_at.map(|at| self.mark(at)).is_some()
+        head_at.map(|at| self.mark_deleted(at)).is_some()
     }
 
     /// Deletes the entries with these ids, which are sorted.
     pub fn delete_all(&mut self, ids: &[StreamId]) {
-        let is_meant =
+        let is_target =
             |record: &Record<'_>| !record.is_deleted && ids.binary_search(&record.entry.id).is_ok();
-        let found = self.records().filter(is_meant);
+        let found = self.records().filter(is_target);
         for head_at in found.map(|record| record.head_at).collect::<Vec<_>>() {
-            self.mark(head_at);
+            self.mark_deleted(head_at);
         }
     }
 
@@ -189,14 +189,14 @@ impl Block {
             }) = self.record(at)
         {
             if !is_deleted {
-                self.mark(head_at);
+                self.mark_deleted(head_at);
                 left -= 1;
             }
             at = end;
         }
     }
 
-    fn mark(&mut self, head_at: usize) {
+    fn mark_deleted(&mut self, head_at: usize) {
         self.bytes[head_at] |= 1;
         self.live -= 1;
         self.dead += 1;
@@ -264,7 +264,7 @@ impl Block {
                 false => block.live += 1,
             }
             if let Some(names_at) = names_at {
-                block.note_list(names_at);
+                block.cache_list(names_at);
             }
             at = end;
         }
@@ -287,13 +287,13 @@ impl Block {
     /// The record that begins at `at`. `None` at the end.
     #[inline]
     fn record(&self, at: usize) -> Option<Record<'_>> {
-        let whole = self.bytes.as_slice();
-        let place = |rest: &[u8]| whole.len() - rest.len();
-        let mut rest = whole.get(at..)?;
+        let bytes = self.bytes.as_slice();
+        let offset_of = |rest: &[u8]| bytes.len() - rest.len();
+        let mut rest = bytes.get(at..)?;
         let length = usize::try_from(take_number(&mut rest)?).ok()?;
-        let head_at = place(rest);
+        let head_at = offset_of(rest);
         let end = head_at.checked_add(length)?;
-        let mut rest = whole.get(head_at..end)?;
+        let mut rest = bytes.get(head_at..end)?;
         let head = take_number(&mut rest)?;
         let (ms, seq) = (take_number(&mut rest)?, take_number(&mut rest)?);
         let id = StreamId {
@@ -306,7 +306,7 @@ impl Block {
                 names_at = Some(end - rest.len());
                 take_text(&mut rest)?
             }
-            list => take_text(&mut whole.get(list..)?)?,
+            list => take_text(&mut bytes.get(list..)?)?,
         };
         Some(Record {
             head_at,
@@ -322,7 +322,7 @@ impl Block {
     }
 
     /// Where the same names stand already.
-    fn list_of<'f>(&self, names: impl Iterator<Item = &'f [u8]> + Clone) -> Option<u64> {
+    fn find_list<'f>(&self, names: impl Iterator<Item = &'f [u8]> + Clone) -> Option<u64> {
         let mut lists = self.lists.iter().take_while(|at| **at != 0);
         let found = lists.find(|at| {
             let list = self.bytes.get(**at as usize..);
@@ -333,7 +333,7 @@ impl Block {
     }
 
     /// Takes note of a list of names, if it is among the first.
-    fn note_list(&mut self, at: usize) {
+    fn cache_list(&mut self, at: usize) {
         let free = self.lists.iter_mut().find(|list| **list == 0);
         if let (Some(list), Ok(at)) = (free, u16::try_from(at)) {
             *list = at;

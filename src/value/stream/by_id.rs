@@ -6,13 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::StreamId;
 
 /// Records of a piece: what is moved at most when one comes or goes.
-const PIECE_MAX: usize = 128;
+const PAGE_RECORDS_MAX: usize = 128;
 
 /// What has an id.
 pub trait Record: Copy + Send + 'static {
@@ -33,14 +33,14 @@ impl Record for StreamId {
 }
 
 #[derive(Debug, Clone)]
-struct Piece<R> {
+struct Page<R> {
     records: Vec<R>,
     /// None of them is older. Exact after [`ById::oldest`] has looked.
     since_ms: u64,
 }
 
-impl<R: Record> Piece<R> {
-    fn look(&mut self) {
+impl<R: Record> Page<R> {
+    fn refresh_since_ms(&mut self) {
         let since = self.records.iter().map(R::since_ms);
         self.since_ms = since.min().unwrap_or(u64::MAX);
     }
@@ -49,18 +49,18 @@ impl<R: Record> Piece<R> {
 #[derive(Debug, Clone)]
 pub struct ById<R: Record> {
     /// None is empty.
-    pieces: VecDeque<Piece<R>>,
+    pages: VecDeque<Page<R>>,
     len: usize,
     /// Records that there is memory for.
-    room: usize,
+    capacity: usize,
 }
 
 impl<R: Record> Default for ById<R> {
     fn default() -> Self {
         ById {
-            pieces: VecDeque::new(),
+            pages: VecDeque::new(),
             len: 0,
-            room: 0,
+            capacity: 0,
         }
     }
 }
@@ -72,120 +72,124 @@ impl<R: Record> ById<R> {
     }
 
     pub fn first(&self) -> Option<R> {
-        self.pieces.front()?.records.first().copied()
+        self.pages.front()?.records.first().copied()
     }
 
     pub fn last(&self) -> Option<R> {
-        self.pieces.back()?.records.last().copied()
+        self.pages.back()?.records.last().copied()
     }
 
     /// O(log n).
     pub fn get(&self, id: StreamId) -> Option<R> {
-        let (at, place) = self.find(id).ok()?;
-        Some(self.pieces[at].records[place])
+        let (at, index) = self.find(id).ok()?;
+        Some(self.pages[at].records[index])
     }
 
     /// Puts a record in, or in the place of the one that has its id. O(log n) and at most a piece moved.
     pub fn insert(&mut self, record: R) {
-        let (mut at, mut place) = match self.find(record.id()) {
-            Ok((at, place)) => {
-                let piece = &mut self.pieces[at];
-                piece.records[place] = record;
-                piece.since_ms = piece.since_ms.min(record.since_ms());
+        let (mut at, mut index) = match self.find(record.id()) {
+            Ok((at, index)) => {
+                let page = &mut self.pages[at];
+                page.records[index] = record;
+                page.since_ms = page.since_ms.min(record.since_ms());
                 return;
             }
-            Err(place) => place,
+            Err(index) => index,
         };
-        if self.pieces.is_empty() {
-            self.pieces.push_back(Piece {
+        if self.pages.is_empty() {
+            self.pages.push_back(Page {
                 records: Vec::new(),
                 since_ms: u64::MAX,
             });
         }
-        if self.pieces[at].records.len() == PIECE_MAX {
-            let is_newest = at + 1 == self.pieces.len() && place == PIECE_MAX;
-            let kept = if is_newest { PIECE_MAX } else { PIECE_MAX / 2 };
-            let piece = &mut self.pieces[at];
-            let rest = Piece {
-                records: piece.records.split_off(kept),
-                since_ms: if is_newest { u64::MAX } else { piece.since_ms },
+        if self.pages[at].records.len() == PAGE_RECORDS_MAX {
+            let is_newest = at + 1 == self.pages.len() && index == PAGE_RECORDS_MAX;
+            let split_at = if is_newest {
+                PAGE_RECORDS_MAX
+            } else {
+                PAGE_RECORDS_MAX / 2
             };
-            self.room += rest.records.capacity();
-            self.pieces.insert(at + 1, rest);
-            if place >= kept {
-                (at, place) = (at + 1, place - kept);
+            let page = &mut self.pages[at];
+            let rest = Page {
+                records: page.records.split_off(split_at),
+                since_ms: if is_newest { u64::MAX } else { page.since_ms },
+            };
+            self.capacity += rest.records.capacity();
+            self.pages.insert(at + 1, rest);
+            if index >= split_at {
+                (at, index) = (at + 1, index - split_at);
             }
         }
-        self.change(at, |records| records.insert(place, record));
-        let since_ms = &mut self.pieces[at].since_ms;
+        self.change(at, |records| records.insert(index, record));
+        let since_ms = &mut self.pages[at].since_ms;
         *since_ms = record.since_ms().min(*since_ms);
         self.len += 1;
     }
 
     /// O(log n) and at most a piece moved.
     pub fn remove(&mut self, id: StreamId) -> Option<R> {
-        let (at, place) = self.find(id).ok()?;
-        let records = &mut self.pieces[at].records;
-        let record = records.remove(place);
+        let (at, index) = self.find(id).ok()?;
+        let records = &mut self.pages[at].records;
+        let record = records.remove(index);
         self.len -= 1;
         match records.len() {
             0 => {
-                self.room -= records.capacity();
-                self.pieces.remove(at);
+                self.capacity -= records.capacity();
+                self.pages.remove(at);
             }
-            len if len < PIECE_MAX / 4 => self.join(at),
+            len if len < PAGE_RECORDS_MAX / 4 => self.join(at),
             _ => {}
         }
-        if self.pieces.len() < self.pieces.capacity() / 4 {
-            self.pieces.shrink_to(2 * self.pieces.len());
+        if self.pages.len() < self.pages.capacity() / 4 {
+            self.pages.shrink_to(2 * self.pages.len());
         }
         Some(record)
     }
 
     /// All in order.
     pub fn iter(&self) -> impl Iterator<Item = R> {
-        let records = self.pieces.iter().flat_map(|piece| &piece.records);
+        let records = self.pages.iter().flat_map(|page| &page.records);
         records.copied()
     }
 
     /// Those from this id on. O(log n) to the first.
     pub fn from(&self, id: StreamId) -> impl Iterator<Item = R> {
-        let (at, place) = self.find(id).unwrap_or_else(|place| place);
-        let first = self.pieces.get(at);
-        let first = first.map_or(&[][..], |piece| &piece.records[place..]);
-        let others = self.pieces.iter().skip(at + 1);
-        let others = others.flat_map(|piece| &piece.records);
+        let (at, index) = self.find(id).unwrap_or_else(|index| index);
+        let first = self.pages.get(at);
+        let first = first.map_or(&[][..], |page| &page.records[index..]);
+        let others = self.pages.iter().skip(at + 1);
+        let others = others.flat_map(|page| &page.records);
         first.iter().chain(others).copied()
     }
 
     /// No record is older than this; `None` where there is none. O(pieces).
     pub fn since_ms(&self) -> Option<u64> {
-        self.pieces.iter().map(|piece| piece.since_ms).min()
+        self.pages.iter().map(|page| page.since_ms).min()
     }
 
-    /// Records that are as they are since `until_ms` or longer, the oldest first, `most` at most. O(pieces), and
+    /// Records that are as they are since `until_ms` or longer, the oldest first, `limit` at most. O(pieces), and
     /// those looked at whose records may be among these.
-    pub fn oldest(&mut self, until_ms: u64, most: usize) -> Vec<R> {
+    pub fn oldest(&mut self, until_ms: u64, limit: usize) -> Vec<R> {
         // What is next: a record, or a piece that has not been looked at.
         let mut next = BinaryHeap::new();
-        for (at, piece) in self.pieces.iter().enumerate() {
-            if piece.since_ms <= until_ms {
-                next.push(Reverse((piece.since_ms, StreamId::MIN, at, None)));
+        for (at, page) in self.pages.iter().enumerate() {
+            if page.since_ms <= until_ms {
+                next.push(Reverse((page.since_ms, StreamId::MIN, at, None)));
             }
         }
         let mut found = Vec::new();
-        while found.len() < most
-            && let Some(Reverse((_, _, at, place))) = next.pop()
+        while found.len() < limit
+            && let Some(Reverse((_, _, at, index))) = next.pop()
         {
-            if let Some(place) = place {
-                found.push(self.pieces[at].records[place]);
+            if let Some(index) = index {
+                found.push(self.pages[at].records[index]);
                 continue;
             }
-            let piece = &mut self.pieces[at];
-            piece.look();
-            for (place, record) in piece.records.iter().enumerate() {
+            let page = &mut self.pages[at];
+            page.refresh_since_ms();
+            for (index, record) in page.records.iter().enumerate() {
                 if record.since_ms() <= until_ms {
-                    next.push(Reverse((record.since_ms(), record.id(), at, Some(place))));
+                    next.push(Reverse((record.since_ms(), record.id(), at, Some(index))));
                 }
             }
         }
@@ -194,54 +198,54 @@ impl<R: Record> ById<R> {
 
     /// Bytes on the heap. O(1).
     pub fn heap_bytes(&self) -> usize {
-        self.room * size_of::<R>() + self.pieces.capacity() * size_of::<Piece<R>>()
+        self.capacity * size_of::<R>() + self.pages.capacity() * size_of::<Page<R>>()
     }
 
     /// The piece and the place in it where a record is, or would be.
     fn find(&self, id: StreamId) -> Result<(usize, usize), (usize, usize)> {
-        let behind = self
-            .pieces
-            .partition_point(|piece| piece.records[0].id() <= id);
-        let at = behind.saturating_sub(1);
-        let records = self.pieces.get(at).map_or(&[][..], |piece| &piece.records);
-        let place = records.binary_search_by_key(&id, R::id);
-        place.map(|place| (at, place)).map_err(|place| (at, place))
+        let after = self
+            .pages
+            .partition_point(|page| page.records[0].id() <= id);
+        let at = after.saturating_sub(1);
+        let records = self.pages.get(at).map_or(&[][..], |page| &page.records);
+        let index = records.binary_search_by_key(&id, R::id);
+        index.map(|index| (at, index)).map_err(|index| (at, index))
     }
 
     /// Puts a small piece and a neighbour together, if they are small even then.
     fn join(&mut self, at: usize) {
         let is_small = |first: usize| {
-            let both = self.pieces.get(first).zip(self.pieces.get(first + 1));
+            let both = self.pages.get(first).zip(self.pages.get(first + 1));
             both.is_some_and(|(one, other)| {
-                one.records.len() + other.records.len() <= PIECE_MAX / 2
+                one.records.len() + other.records.len() <= PAGE_RECORDS_MAX / 2
             })
         };
         let first = [Some(at), at.checked_sub(1)];
         let Some(first) = first.into_iter().flatten().find(|first| is_small(*first)) else {
             return;
         };
-        if let Some(other) = self.pieces.remove(first + 1) {
-            self.room -= other.records.capacity();
+        if let Some(other) = self.pages.remove(first + 1) {
+            self.capacity -= other.records.capacity();
             self.change(first, |records| records.extend(other.records));
-            let since_ms = &mut self.pieces[first].since_ms;
+            let since_ms = &mut self.pages[first].since_ms;
             *since_ms = other.since_ms.min(*since_ms);
         }
     }
 
-    /// Lets `act` change a piece, and takes account of its memory.
-    fn change(&mut self, at: usize, act: impl FnOnce(&mut Vec<R>)) {
-        let records = &mut self.pieces[at].records;
-        self.room -= records.capacity();
-        act(records);
-        self.room += records.capacity();
+    /// Lets `change` change a piece, and takes account of its memory.
+    fn change(&mut self, at: usize, change: impl FnOnce(&mut Vec<R>)) {
+        let records = &mut self.pages[at].records;
+        self.capacity -= records.capacity();
+        change(records);
+        self.capacity += records.capacity();
     }
 }
 
 impl<R: Record> Drop for ById<R> {
     /// Many are freed on another thread.
     fn drop(&mut self) {
-        if self.pieces.len() > FREED_HERE_MAX {
-            discard(std::mem::take(&mut self.pieces));
+        if self.pages.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::take(&mut self.pages));
         }
     }
 }
@@ -260,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn equals_an_ordered_set() {
+    fn matches_an_ordered_set_model() {
         let mut state = 1u64;
         let mut draw = |bound: u64| {
             state = state
@@ -289,18 +293,22 @@ mod tests {
                     assert!(set.from(from).eq(expected.range(from..).copied()));
                     assert_eq!(set.get(from).is_some(), expected.contains(&from));
                     assert_eq!(set.last(), expected.last().copied());
-                    let room = set.pieces.iter().map(|piece| piece.records.capacity());
-                    let room: usize = room.sum();
-                    assert_eq!(set.room, room);
-                    assert!(set.pieces.iter().all(|piece| !piece.records.is_empty()));
-                    assert!(set.room <= 8 * set.len() + 2 * PIECE_MAX, "{}", set.len());
+                    let capacity = set.pages.iter().map(|page| page.records.capacity());
+                    let capacity: usize = capacity.sum();
+                    assert_eq!(set.capacity, capacity);
+                    assert!(set.pages.iter().all(|page| !page.records.is_empty()));
+                    assert!(
+                        set.capacity <= 8 * set.len() + 2 * PAGE_RECORDS_MAX,
+                        "{}",
+                        set.len()
+                    );
                 }
             }
         }
     }
 
     #[test]
-    fn what_comes_in_order_is_packed() {
+    fn ascending_inserts_fill_the_pages() {
         let mut set = ById::default();
         (0..100_000).for_each(|number| set.insert(id(number)));
         assert!(set.heap_bytes() < 100_000 * 17);

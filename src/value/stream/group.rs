@@ -133,13 +133,13 @@ impl Group {
     }
 
     /// Those of one consumer.
-    pub fn pending_with(&self, consumer: &Consumer, id: StreamId) -> impl Iterator<Item = Pending> {
+    pub fn pending_of(&self, consumer: &Consumer, id: StreamId) -> impl Iterator<Item = Pending> {
         let ids = consumer.pending.from(id);
         ids.filter_map(|id| self.pending_at(id))
     }
 
     /// The first pending entry and the last.
-    pub fn pending_ends(&self) -> Option<(StreamId, StreamId)> {
+    pub fn pending_bounds(&self) -> Option<(StreamId, StreamId)> {
         let ends = self.pending.first().zip(self.pending.last());
         ends.map(|(first, last)| (first.id, last.id))
     }
@@ -153,11 +153,11 @@ impl Group {
         self.released.values().copied()
     }
 
-    /// Entries that are pending since `until_ms` or longer, released ones and then the oldest first, `most` at most.
-    pub fn pending_longest(&mut self, until_ms: u64, most: usize) -> Vec<Pending> {
-        let released = self.released().take(most);
+    /// Entries that are pending since `until_ms` or longer, released ones and then the oldest first, `limit` at most.
+    pub fn oldest_pending(&mut self, until_ms: u64, limit: usize) -> Vec<Pending> {
+        let released = self.released().take(limit);
         let mut found: Vec<Pending> = released.filter_map(|id| self.pending_at(id)).collect();
-        let owned = self.pending.oldest(until_ms, most - found.len());
+        let owned = self.pending.oldest(until_ms, limit - found.len());
         found.extend(owned.into_iter().map(|stored| self.unpack(stored)));
         found
     }
@@ -172,14 +172,14 @@ impl Group {
 
     /// The name of the consumer that a pending entry is with; empty for a released one.
     pub fn consumer_of(&self, pending: Pending) -> &[u8] {
-        let consumer = self.numbered(pending.consumer);
+        let consumer = self.consumer_by_number(pending.consumer);
         consumer.map_or(&[], |consumer| &*consumer.name)
     }
 
     /// In the order of their names.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
         let numbers = self.order.iter();
-        numbers.filter_map(|number| self.numbered(*number))
+        numbers.filter_map(|number| self.consumer_by_number(*number))
     }
 
     /// How many there are.
@@ -188,14 +188,14 @@ impl Group {
     }
 
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
-        let place = self.place_of(name).ok()?;
-        self.numbered(self.order[place])
+        let position = self.position_of(name).ok()?;
+        self.consumer_by_number(self.order[position])
     }
 
     /// A consumer asks for something; one that is new joins the group. Answers whether it is.
-    pub fn see(&mut self, name: &[u8], now_ms: u64) -> bool {
-        let is_new = self.place_of(name).is_err();
-        let number = self.number_of(name, now_ms);
+    pub fn touch_consumer(&mut self, name: &[u8], now_ms: u64) -> bool {
+        let is_new = self.position_of(name).is_err();
+        let number = self.get_or_add_consumer(name, now_ms);
         if let Some(consumer) = &mut self.consumers[number as usize] {
             consumer.seen_ms = now_ms;
         }
@@ -204,7 +204,9 @@ impl Group {
 
     /// Says when a consumer was given something last.
     pub fn set_active(&mut self, name: &[u8], active_ms: Option<u64>) {
-        let number = self.place_of(name).map(|place| self.order[place] as usize);
+        let number = self
+            .position_of(name)
+            .map(|position| self.order[position] as usize);
         if let Ok(Some(Some(consumer))) = number.map(|number| self.consumers.get_mut(number)) {
             consumer.active_ms = active_ms;
         }
@@ -212,9 +214,9 @@ impl Group {
 
     /// Takes a consumer out, and all that is pending with it. Answers how much that was; `None` where it is
     /// not there.
-    pub fn leave(&mut self, name: &[u8]) -> Option<usize> {
-        let place = self.place_of(name).ok()?;
-        let number = self.order.remove(place);
+    pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
+        let position = self.position_of(name).ok()?;
+        let number = self.order.remove(position);
         let consumer = self.consumers[number as usize].take()?;
         self.name_bytes -= name.len();
         for id in consumer.pending.iter() {
@@ -225,7 +227,7 @@ impl Group {
     }
 
     /// Gives an entry to a consumer, whoever had it before.
-    pub fn give(
+    pub fn assign(
         &mut self,
         name: &[u8],
         id: StreamId,
@@ -233,7 +235,7 @@ impl Group {
         deliveries: u64,
         now_ms: u64,
     ) {
-        let number = self.number_of(name, now_ms);
+        let number = self.get_or_add_consumer(name, now_ms);
         self.store(id, delivered_ms, deliveries, number);
         if let Some(consumer) = &mut self.consumers[number as usize] {
             consumer.active_ms = Some(now_ms);
@@ -248,7 +250,7 @@ impl Group {
     }
 
     /// A pending entry was read again by who has it.
-    pub fn repeat(&mut self, id: StreamId, now_ms: u64, rules: StreamRules) {
+    pub fn redeliver(&mut self, id: StreamId, now_ms: u64, rules: StreamRules) {
         if let Some(pending) = self.pending_at(id).filter(|one| !one.is_released()) {
             let deliveries = rules.capped(pending.deliveries.saturating_add(1));
             self.store(id, now_ms, deliveries, pending.consumer);
@@ -320,22 +322,25 @@ impl Group {
         }
     }
 
-    fn numbered(&self, number: u32) -> Option<&Consumer> {
+    fn consumer_by_number(&self, number: u32) -> Option<&Consumer> {
         self.consumers.get(number as usize)?.as_ref()
     }
 
     /// Where a name stands among the others, or would.
-    fn place_of(&self, name: &[u8]) -> Result<usize, usize> {
-        let name_of = |number: &u32| self.numbered(*number).map_or(&[][..], |one| &*one.name);
+    fn position_of(&self, name: &[u8]) -> Result<usize, usize> {
+        let name_of = |number: &u32| {
+            self.consumer_by_number(*number)
+                .map_or(&[][..], |one| &*one.name)
+        };
         self.order
             .binary_search_by(|number| name_of(number).cmp(name))
     }
 
     /// The number of a consumer, which joins the group if it is not there.
-    fn number_of(&mut self, name: &[u8], now_ms: u64) -> u32 {
-        let place = match self.place_of(name) {
-            Ok(place) => return self.order[place],
-            Err(place) => place,
+    fn get_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> u32 {
+        let position = match self.position_of(name) {
+            Ok(position) => return self.order[position],
+            Err(position) => position,
         };
         let free = self.consumers.iter().position(Option::is_none);
         let number = free.unwrap_or(self.consumers.len());
@@ -348,7 +353,7 @@ impl Group {
             active_ms: None,
             pending: ById::default(),
         });
-        self.order.insert(place, number as u32);
+        self.order.insert(position, number as u32);
         self.name_bytes += name.len();
         number as u32
     }
@@ -390,19 +395,19 @@ impl Group {
             out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE).to_le_bytes());
         }
         // Replicas know consumers by the order of their names.
-        let mut places = vec![0; self.consumers.len()];
-        for (place, number) in (0u32..).zip(&self.order) {
-            places[*number as usize] = place;
+        let mut positions = vec![0; self.consumers.len()];
+        for (position, number) in (0u32..).zip(&self.order) {
+            positions[*number as usize] = position;
         }
         let (skipped, taken) = within(&(consumers.end..self.parts()));
         for stored in self.pending.iter().skip(skipped).take(taken) {
             let wide = self.wide_count(stored);
-            let place = places.get(stored.consumer as usize).unwrap_or(&UNOWNED);
-            let place = place | wide.map_or(0, |_| WIDE);
+            let position = positions.get(stored.consumer as usize).unwrap_or(&UNOWNED);
+            let position = position | wide.map_or(0, |_| WIDE);
             stored.id.write_image(out);
             out.extend_from_slice(&stored.stamp.to_le_bytes());
             out.extend_from_slice(&stored.deliveries.to_le_bytes());
-            out.extend_from_slice(&place.to_le_bytes());
+            out.extend_from_slice(&position.to_le_bytes());
             if let Some(count) = wide {
                 out.extend_from_slice(&count.to_le_bytes());
             }
@@ -422,22 +427,22 @@ impl Group {
         for number in 0..consumers {
             let name = reader.field()?;
             let (seen_ms, active_ms) = (reader.u64()?, known(reader.u64()?));
-            if group.place_of(name) != Err(number as usize) {
+            if group.position_of(name) != Err(number as usize) {
                 return Err(ImageError("stream consumers out of order"));
             }
-            group.number_of(name, seen_ms);
+            group.get_or_add_consumer(name, seen_ms);
             if let Some(Some(consumer)) = group.consumers.last_mut() {
                 consumer.active_ms = active_ms;
             }
         }
         for _ in 0..pending {
             let (id, stamp) = (StreamId::read_image(reader)?, reader.u64()?);
-            let (narrow, place) = (reader.u32()?, reader.u32()?);
-            let deliveries = match place & WIDE {
+            let (narrow, position) = (reader.u32()?, reader.u32()?);
+            let deliveries = match position & WIDE {
                 0 => narrow.into(),
                 _ => reader.u64()?,
             };
-            let number = place & !WIDE;
+            let number = position & !WIDE;
             let is_known = match number {
                 UNOWNED => !group.released.contains_key(&stamp),
                 _ => number < consumers,

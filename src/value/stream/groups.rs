@@ -6,7 +6,7 @@ use super::group::{Group, Pending};
 use super::{Idempotency, Stream, StreamId};
 
 /// Pending entries that are looked at for each that may be claimed: more may have been deleted.
-const LOOKS: usize = 10;
+const CANDIDATES_PER_CLAIM: usize = 10;
 
 /// Which behaviour of consumer groups applies: a log entry replays by the rules that it was written under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,9 +40,9 @@ pub struct Claim<'c> {
     /// How often it counts as delivered; `None`: as often as before.
     pub deliveries: Option<u64>,
     /// That it is delivered now counts.
-    pub counts: bool,
+    pub counts_delivery: bool,
     /// Entries that are pending with nobody are given as well.
-    pub forces: bool,
+    pub force: bool,
     pub rules: StreamRules,
 }
 
@@ -54,7 +54,7 @@ pub enum Claimed {
     /// It is not pending, or not for long enough.
     No,
     /// The entry was deleted: it is pending no more.
-    Gone,
+    Deleted,
 }
 
 impl Stream {
@@ -81,35 +81,39 @@ impl Stream {
         group.is_some()
     }
 
-    /// Lets `act` change a group, if it is there.
-    pub fn change_group<R>(&mut self, name: &[u8], act: impl FnOnce(&mut Group) -> R) -> Option<R> {
+    /// Lets `change` change a group, if it is there.
+    pub fn change_group<R>(
+        &mut self,
+        name: &[u8],
+        change: impl FnOnce(&mut Group) -> R,
+    ) -> Option<R> {
         let group = self.groups.get_mut(name)?;
         self.group_bytes -= bytes(name, group);
-        let result = act(group);
+        let result = change(group);
         self.group_bytes += bytes(name, group);
         Some(result)
     }
 
-    /// Gives a consumer the next entries of a group, `most` at most. They are pending with it, unless it
-    /// `keeps` none. Answers the ids of the first and the last.
+    /// Gives a consumer the next entries of a group, `limit` at most. They are pending with it, unless it
+    /// `needs_ack` none. Answers the ids of the first and the last.
     pub fn deliver(
         &mut self,
         group: &[u8],
         consumer: &[u8],
-        most: usize,
-        keeps: bool,
+        limit: usize,
+        needs_ack: bool,
         now_ms: u64,
         rules: StreamRules,
     ) -> Option<(StreamId, StreamId)> {
         let reader = self.groups.get(group)?;
         let entries = self.range(reader.last_id.next()?, StreamId::MAX);
-        let ids: Vec<StreamId> = entries.take(most).map(|entry| entry.id).collect();
+        let ids: Vec<StreamId> = entries.take(limit).map(|entry| entry.id).collect();
         let (first, last) = (*ids.first()?, *ids.last()?);
         let entries_read = self.read_after(reader, &ids, rules);
         self.change_group(group, |group| {
             (group.last_id, group.entries_read) = (last, entries_read);
-            for id in ids.into_iter().filter(|_| keeps) {
-                group.give(consumer, id, now_ms, 1, now_ms);
+            for id in ids.into_iter().filter(|_| needs_ack) {
+                group.assign(consumer, id, now_ms, 1, now_ms);
             }
         });
         Some((first, last))
@@ -117,25 +121,25 @@ impl Stream {
 
     /// Gives an entry to the consumer that claims it.
     pub fn claim(&mut self, id: StreamId, claim: &Claim<'_>) -> Claimed {
-        let is_there = self.contains(id);
+        let exists = self.contains(id);
         let claimed = self.change_group(claim.group, |group| {
             let pending = group.pending_at(id);
-            if !is_there {
+            if !exists {
                 return match group.acknowledge(id) {
-                    true => Claimed::Gone,
+                    true => Claimed::Deleted,
                     false => Claimed::No,
                 };
             }
-            let is_left = pending.map_or(!claim.forces, |pending| {
+            let is_skipped = pending.map_or(!claim.force, |pending| {
                 !pending.is_idle_for(claim.idle_ms_min, claim.now_ms)
             });
-            if is_left {
+            if is_skipped {
                 return Claimed::No;
             }
             let before = pending.map_or(1, |pending| pending.deliveries);
-            let counted = before.saturating_add(u64::from(claim.counts));
+            let counted = before.saturating_add(u64::from(claim.counts_delivery));
             let deliveries = claim.rules.capped(claim.deliveries.unwrap_or(counted));
-            group.give(
+            group.assign(
                 claim.consumer,
                 id,
                 claim.delivered_ms,
@@ -147,22 +151,24 @@ impl Stream {
         claimed.unwrap_or(Claimed::No)
     }
 
-    /// Has a consumer claim what is pending for long enough, the oldest first, `most` at most. Answers how each
+    /// Has a consumer claim what is pending for long enough, the oldest first, `limit` at most. Answers how each
     /// was pending before.
-    pub fn claim_oldest(&mut self, claim: &Claim<'_>, most: usize) -> Vec<Pending> {
+    pub fn claim_oldest(&mut self, claim: &Claim<'_>, limit: usize) -> Vec<Pending> {
         let Some(until_ms) = claim.now_ms.checked_sub(claim.idle_ms_min) else {
             return Vec::new();
         };
-        let looks = most.saturating_mul(LOOKS);
-        let oldest = self.change_group(claim.group, |group| group.pending_longest(until_ms, looks));
+        let candidates = limit.saturating_mul(CANDIDATES_PER_CLAIM);
+        let oldest = self.change_group(claim.group, |group| {
+            group.oldest_pending(until_ms, candidates)
+        });
         let oldest = oldest.into_iter().flatten();
         let claimed = oldest.filter(|pending| self.claim(pending.id, claim) == Claimed::Yes);
-        claimed.take(most).collect()
+        claimed.take(limit).collect()
     }
 
     /// Whether a group has an entry pending, or has not come to its id yet. Where the entry is makes no
     /// difference.
-    pub fn is_awaited(&self, id: StreamId) -> bool {
+    pub fn is_unacknowledged(&self, id: StreamId) -> bool {
         let awaits = |group: &Group| group.last_id < id || group.pending_at(id).is_some();
         self.groups.values().any(awaits)
     }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_neighbours() {
+    fn next_and_previous_are_inverses() {
         let id = |ms, seq| StreamId { ms, seq };
         for (low, high) in [
             (id(0, 0), id(0, 1)),

@@ -117,7 +117,7 @@ impl Idempotency {
         }
         producer.queue.push_back((iid, id));
         if producer.queue.len() > self.window.messages_max as usize {
-            self.forget_oldest(&mut producer);
+            self.drop_oldest(&mut producer);
         }
         self.put(name, producer);
         self.added = self.added.saturating_add(1);
@@ -130,7 +130,7 @@ impl Idempotency {
         {
             let (name, mut producer) = self.take(&name.clone());
             for _ in 0..self.expired_of(&producer, now_ms).count() {
-                self.forget_oldest(&mut producer);
+                self.drop_oldest(&mut producer);
             }
             self.put(name, producer);
         }
@@ -178,7 +178,7 @@ impl Idempotency {
         }
     }
 
-    fn forget_oldest(&mut self, producer: &mut Producer) {
+    fn drop_oldest(&mut self, producer: &mut Producer) {
         if let Some((iid, _)) = producer.queue.pop_front() {
             producer.by_iid.remove(&iid);
             self.messages -= 1;

@@ -29,7 +29,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
@@ -44,7 +44,7 @@ pub use group::{Consumer, Group, Pending};
 pub use groups::{Claim, Claimed, StreamRules};
 pub use id::StreamId;
 pub use idempotency::Idempotency;
-pub use trim::{Cut, References, Trim, TrimTo};
+pub use trim::{References, Trim, TrimPlan, TrimTo};
 
 /// Entries with ids that only grow.
 #[derive(Debug, Clone, Default)]
@@ -146,7 +146,7 @@ impl Stream {
         let texts = fields.clone().flat_map(|(name, value)| [name, value]);
         let field_bytes = texts.map(text_bytes).sum();
         let last = self.blocks.back();
-        if !last.is_some_and(|last| last.has_room(field_bytes, limits)) {
+        if !last.is_some_and(|last| last.fits(field_bytes, limits)) {
             self.open_block(id, limits);
         }
         self.change_block(self.blocks.len() - 1, |block| block.push(id, fields));
@@ -179,7 +179,7 @@ impl Stream {
         }
         self.len -= 1;
         self.max_deleted_id = self.max_deleted_id.max(id);
-        self.tidy(at);
+        self.reclaim_block(at);
         true
     }
 
@@ -222,25 +222,25 @@ impl Stream {
 
     /// The first block that may hold ids from `id` on.
     fn block_of(&self, id: StreamId) -> usize {
-        let behind = self.blocks.partition_point(|block| block.first <= id);
-        let at = behind.saturating_sub(1);
+        let after = self.blocks.partition_point(|block| block.first <= id);
+        let at = after.saturating_sub(1);
         match self.blocks.get(at) {
             Some(block) if block.last < id => at + 1,
             _ => at,
         }
     }
 
-    /// Lets `act` change a block, and takes account of its bytes.
-    fn change_block<R>(&mut self, at: usize, act: impl FnOnce(&mut Block) -> R) -> R {
+    /// Lets `change` change a block, and takes account of its bytes.
+    fn change_block<R>(&mut self, at: usize, change: impl FnOnce(&mut Block) -> R) -> R {
         let block = &mut self.blocks[at];
         self.entry_bytes -= block.bytes();
-        let result = act(block);
+        let result = change(block);
         self.entry_bytes += block.bytes();
         result
     }
 
     /// Gives back memory of a block that lost entries.
-    fn tidy(&mut self, at: usize) {
+    fn reclaim_block(&mut self, at: usize) {
         let block = &self.blocks[at];
         if block.live == 0 {
             self.entry_bytes -= block.bytes();
@@ -316,10 +316,13 @@ impl Stream {
 impl Drop for Stream {
     /// A large one is freed on another thread.
     fn drop(&mut self) {
-        if self.blocks.len() > FREED_HERE_MAX {
+        if self.blocks.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.blocks));
         }
-        if let Some(large) = self.idempotency.take_if(|one| one.parts() > FREED_HERE_MAX) {
+        if let Some(large) = self
+            .idempotency
+            .take_if(|one| one.parts() > INLINE_FREE_ELEMENTS_MAX)
+        {
             discard(large);
         }
     }

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back() {
+    fn integers_round_trip() {
         for shift in 0..64 {
             for number in [1 << shift, (1 << shift) - 1, u64::MAX >> shift] {
                 let mut packed = Vec::new();
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_come_back() {
+    fn strings_round_trip() {
         let mut packed = Vec::new();
         let written = [&b""[..], b"a", &[b'x'; 300]];
         written.iter().for_each(|text| put_text(text, &mut packed));

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use crate::rt::dice::Dice;
+use crate::rt::test_rng::TestRng;
 
 use super::*;
 
@@ -47,33 +47,33 @@ fn read_back(image: &[u8]) -> Result<Stream, ImageError> {
 }
 
 /// Few kinds of entries, some with names that no other has, some empty or large.
-fn draw_fields(draws: &mut Dice) -> Fields {
-    let value = |draws: &mut Dice| match draws.below(30) {
+fn random_fields(rng: &mut TestRng) -> Fields {
+    let value = |rng: &mut TestRng| match rng.below(30) {
         0 => vec![b'v'; 200],
         1 => vec![b'v'; 5000],
-        _ => draws.below(100_000).to_string().into_bytes(),
+        _ => rng.below(100_000).to_string().into_bytes(),
     };
-    let names: &[&str] = match draws.below(12) {
+    let names: &[&str] = match rng.below(12) {
         0 => &[""],
         1 => &["a", "a"],
         2..5 => &["event", "jobId"],
-        5 => return vec![(draws.below(1000).to_string().into(), value(draws))],
+        5 => return vec![(rng.below(1000).to_string().into(), value(rng))],
         _ => &["event", "jobId", "prev"],
     };
     names
         .iter()
-        .map(|name| (name.as_bytes().to_vec(), value(draws)))
+        .map(|name| (name.as_bytes().to_vec(), value(rng)))
         .collect()
 }
 
 impl Model {
-    fn append(&mut self, draws: &mut Dice, streams: &mut [Stream], limits: &EncodingLimits) {
-        let ms = draws.below(3) as u64;
+    fn append(&mut self, rng: &mut TestRng, streams: &mut [Stream], limits: &EncodingLimits) {
+        let ms = rng.below(3) as u64;
         let id = match ms {
             0 => self.last_id.next().unwrap(),
-            _ => id(self.last_id.ms + ms * ms * ms, draws.below(5) as u64),
+            _ => id(self.last_id.ms + ms * ms * ms, rng.below(5) as u64),
         };
-        let fields = draw_fields(draws);
+        let fields = random_fields(rng);
         for stream in streams {
             stream.append(id, pairs(&fields), limits);
         }
@@ -83,19 +83,19 @@ impl Model {
     }
 
     /// An id that is there, mostly.
-    fn pick(&self, draws: &mut Dice) -> StreamId {
+    fn pick(&self, rng: &mut TestRng) -> StreamId {
         let ids = self.entries.len();
-        match draws.below(8) {
-            0 => id(draws.below(200) as u64, 0),
+        match rng.below(8) {
+            0 => id(rng.below(200) as u64, 0),
             1 => StreamId::MAX,
             _ if ids == 0 => self.last_id,
-            2..5 => self.entries[draws.below(ids.min(5))].0,
-            _ => self.entries[draws.below(ids)].0,
+            2..5 => self.entries[rng.below(ids.min(5))].0,
+            _ => self.entries[rng.below(ids)].0,
         }
     }
 
-    fn delete(&mut self, draws: &mut Dice, streams: &mut [Stream]) {
-        let id = self.pick(draws);
+    fn delete(&mut self, rng: &mut TestRng, streams: &mut [Stream]) {
+        let id = self.pick(rng);
         let at = self.entries.iter().position(|(found, _)| *found == id);
         for stream in streams {
             assert_eq!(stream.contains(id), at.is_some());
@@ -107,24 +107,24 @@ impl Model {
         }
     }
 
-    fn trim(&mut self, draws: &mut Dice, streams: &mut [Stream]) {
+    fn trim(&mut self, rng: &mut TestRng, streams: &mut [Stream]) {
         let len = self.entries.len();
-        let (to, exact) = match draws.below(2) {
+        let (to, exact) = match rng.below(2) {
             0 => {
-                let length = len.saturating_sub(draws.below(12));
+                let length = len.saturating_sub(rng.below(12));
                 (TrimTo::Length(length), len - length)
             }
             _ => {
-                let id = self.pick(draws).min(self.last_id);
+                let id = self.pick(rng).min(self.last_id);
                 (
                     TrimTo::Id(id),
                     self.entries.partition_point(|entry| entry.0 < id),
                 )
             }
         };
-        let is_approximate = draws.below(2) == 0;
+        let is_approximate = rng.below(2) == 0;
         let limit = match is_approximate {
-            true => draws.below(20),
+            true => rng.below(20),
             false => usize::MAX,
         };
         let trim = Trim {
@@ -133,23 +133,23 @@ impl Model {
             limit,
             references: References::Keep,
         };
-        let gone = streams.iter_mut().map(|stream| {
-            let cut = stream.cut(&trim);
-            let is_nothing = cut.is_nothing();
-            let gone = stream.trim(cut);
-            assert_eq!(is_nothing, gone == 0);
-            gone
+        let trimmed = streams.iter_mut().map(|stream| {
+            let plan = stream.plan_trim(&trim);
+            let is_empty = plan.is_empty();
+            let trimmed = stream.trim(plan);
+            assert_eq!(is_empty, trimmed == 0);
+            trimmed
         });
-        let gone: Vec<usize> = gone.collect();
-        assert!(gone.iter().all(|other| *other == gone[0]));
+        let trimmed: Vec<usize> = trimmed.collect();
+        assert!(trimmed.iter().all(|other| *other == trimmed[0]));
         match is_approximate {
-            true => assert!(gone[0] <= exact.min(limit)),
-            false => assert_eq!(gone[0], exact),
+            true => assert!(trimmed[0] <= exact.min(limit)),
+            false => assert_eq!(trimmed[0], exact),
         }
-        self.entries.drain(..gone[0]);
+        self.entries.drain(..trimmed[0]);
     }
 
-    fn check(&self, draws: &mut Dice, stream: &Stream) {
+    fn check(&self, rng: &mut TestRng, stream: &Stream) {
         assert_eq!(stream.len(), self.entries.len());
         assert_eq!(stream.last_id(), self.last_id);
         assert_eq!(stream.max_deleted_id(), self.max_deleted_id);
@@ -159,7 +159,7 @@ impl Model {
         let bytes: usize = stream.blocks.iter().map(Block::bytes).sum();
         assert_eq!(stream.entry_bytes, bytes);
         assert!(stream.blocks.iter().all(|block| block.live > 0));
-        let (from, to) = (self.pick(draws), self.pick(draws));
+        let (from, to) = (self.pick(rng), self.pick(rng));
         let inside = self
             .entries
             .iter()
@@ -177,9 +177,9 @@ impl Model {
 
 /// A stream, and one that comes out of an image now and then, go through the same.
 #[test]
-fn equals_a_vector_of_entries() {
+fn stream_matches_a_vector_model() {
     for seed in 0..24 {
-        let mut draws = Dice(seed);
+        let mut rng = TestRng(seed);
         let limits = EncodingLimits {
             stream_entries: [0, 3, 20, 100][seed as usize % 4],
             stream_bytes: [4096, 0, 150][seed as usize % 3],
@@ -187,9 +187,9 @@ fn equals_a_vector_of_entries() {
         };
         let (mut model, mut streams) = (Model::default(), [Stream::default(), Stream::default()]);
         for step in 0..1500 {
-            match draws.below(20) {
-                0..4 => model.delete(&mut draws, &mut streams),
-                4 => model.trim(&mut draws, &mut streams),
+            match rng.below(20) {
+                0..4 => model.delete(&mut rng, &mut streams),
+                4 => model.trim(&mut rng, &mut streams),
                 5 if step % 7 == 0 => {
                     // An id that was given may come again once its entry is gone.
                     let newest = model.entries.last().map_or(StreamId::MIN, |entry| entry.0);
@@ -199,10 +199,10 @@ fn equals_a_vector_of_entries() {
                         stream.set_ids(model.last_id, Some(id(0, 1)), Some(5000));
                     }
                 }
-                _ => model.append(&mut draws, &mut streams, &limits),
+                _ => model.append(&mut rng, &mut streams, &limits),
             }
             if step % 10 == 0 {
-                model.check(&mut draws, &streams[step % 20 / 10]);
+                model.check(&mut rng, &streams[step % 20 / 10]);
             }
             if step % 100 == 0 {
                 let image = image_of(&streams[0]);
@@ -214,74 +214,73 @@ fn equals_a_vector_of_entries() {
 }
 
 /// What a group is to be: who has which entries, since when and how often.
-type Held = BTreeMap<StreamId, (String, u64, u64)>;
+type PendingModel = BTreeMap<StreamId, (String, u64, u64)>;
 
-fn held(group: &Group) -> Held {
+fn model_of(group: &Group) -> PendingModel {
     let pending = group.pending_from(StreamId::MIN);
-    let holding = |pending: Pending| {
+    let to_item = |pending: Pending| {
         let name = String::from_utf8_lossy(group.consumer_of(pending)).into_owned();
         (pending.id, (name, pending.delivered_ms, pending.deliveries))
     };
-    pending.map(holding).collect()
+    pending.map(to_item).collect()
 }
 
-fn check_group(group: &Group, expected: &Held) {
-    assert_eq!(held(group), *expected);
+fn check_group(group: &Group, expected: &PendingModel) {
+    assert_eq!(model_of(group), *expected);
     assert_eq!(group.pending(), expected.len());
     let names: Vec<&[u8]> = group.consumers().map(|one| &*one.name).collect();
     assert!(names.is_sorted() && names.len() == group.consumer_count());
     for consumer in group.consumers() {
-        let ids = group
-            .pending_with(consumer, StreamId::MIN)
-            .map(|one| one.id);
+        let ids = group.pending_of(consumer, StreamId::MIN).map(|one| one.id);
         let theirs = expected
             .iter()
-            .filter(|(_, held)| held.0.as_bytes() == &*consumer.name);
+            .filter(|(_, model)| model.0.as_bytes() == &*consumer.name);
         assert!(ids.eq(theirs.map(|(id, _)| *id)));
     }
 }
 
 /// One group, and one that comes out of an image now and then, go through the same.
 #[test]
-fn a_group_equals_a_map() {
+fn group_matches_a_map_model() {
     for seed in 0..8 {
-        let mut draws = Dice(seed);
-        let (mut expected, mut streams) = (Held::new(), [Stream::default(), Stream::default()]);
+        let mut rng = TestRng(seed);
+        let (mut expected, mut streams) =
+            (PendingModel::new(), [Stream::default(), Stream::default()]);
         for stream in &mut streams {
             stream.put_group(b"g", Group::new(StreamId::MIN, None));
         }
         for step in 0..5000u64 {
-            let name = ["a", "b", "c", "d"][draws.below(4)];
-            let id = match draws.below(3) {
+            let name = ["a", "b", "c", "d"][rng.below(4)];
+            let id = match rng.below(3) {
                 0 => id(step, 0),
-                _ => id(draws.below(1 + step as usize) as u64, 0),
+                _ => id(rng.below(1 + step as usize) as u64, 0),
             };
-            let there = expected.range(id..).next().map(|(id, _)| *id);
-            let id = if draws.below(2) == 0 {
+            let existing = expected.range(id..).next().map(|(id, _)| *id);
+            let id = if rng.below(2) == 0 {
                 id
             } else {
-                there.unwrap_or(id)
+                existing.unwrap_or(id)
             };
-            let action = draws.below(if step % 2000 < 1000 { 40 } else { 100 });
-            let count = [1, 2, u32::MAX.into(), 1 << 40][draws.below(4)];
+            let action = rng.below(if step % 2000 < 1000 { 40 } else { 100 });
+            let count = [1, 2, u32::MAX.into(), 1 << 40][rng.below(4)];
             for stream in &mut streams {
                 stream.change_group(b"g", |group| match action {
-                    0..30 => group.give(name.as_bytes(), id, step, count, step),
-                    30..35 => group.repeat(id, step, StreamRules::V2),
-                    35 => drop(group.see(name.as_bytes(), step)),
-                    36 if step % 7 == 0 => drop(group.leave(name.as_bytes())),
+                    0..30 => group.assign(name.as_bytes(), id, step, count, step),
+                    30..35 => group.redeliver(id, step, StreamRules::V2),
+                    35 => drop(group.touch_consumer(name.as_bytes(), step)),
+                    36 if step % 7 == 0 => drop(group.remove_consumer(name.as_bytes())),
                     _ => assert_eq!(group.acknowledge(id), expected.contains_key(&id)),
                 });
             }
             match action {
                 0..30 => drop(expected.insert(id, (name.into(), step, count))),
                 30..35 => {
-                    if let Some(held) = expected.get_mut(&id) {
-                        (held.1, held.2) = (step, held.2 + 1);
+                    if let Some(model) = expected.get_mut(&id) {
+                        (model.1, model.2) = (step, model.2 + 1);
                     }
                 }
                 35 => {}
-                36 if step % 7 == 0 => expected.retain(|_, held| held.0 != name),
+                36 if step % 7 == 0 => expected.retain(|_, model| model.0 != name),
                 _ => drop(expected.remove(&id)),
             }
             if step % 150 == 0 {
@@ -301,14 +300,14 @@ fn a_group_equals_a_map() {
 
 /// Redis takes some 170 bytes.
 #[test]
-fn a_pending_entry_takes_little() {
+fn a_pending_entry_takes_under_60_bytes() {
     let mut stream = job_events(200_000);
     stream.put_group(b"g", Group::new(StreamId::MIN, Some(0)));
     let before = stream.heap_bytes();
     for n in 0..200_000 / 10 {
         let consumer = format!("consumer {}", n % 20);
-        let given = stream.deliver(b"g", consumer.as_bytes(), 10, true, n, StreamRules::V2);
-        assert!(given.is_some());
+        let delivered = stream.deliver(b"g", consumer.as_bytes(), 10, true, n, StreamRules::V2);
+        assert!(delivered.is_some());
     }
     let group = stream.group(b"g").unwrap();
     assert_eq!(
@@ -346,11 +345,11 @@ fn names_are_stored_once_and_memory_shrinks() {
         limit: usize::MAX,
         references: References::Keep,
     };
-    let cut = stream.cut(&trim(1050, true));
-    assert_eq!(stream.trim(cut), 48_900, "whole blocks");
+    let plan = stream.plan_trim(&trim(1050, true));
+    assert_eq!(stream.trim(plan), 48_900, "whole blocks");
     assert!(stream.heap_bytes() < full / 30);
-    let cut = stream.cut(&trim(1050, false));
-    assert_eq!(stream.trim(cut), 50);
+    let plan = stream.plan_trim(&trim(1050, false));
+    assert_eq!(stream.trim(plan), 50);
     let left: Vec<StreamId> = stream
         .range(StreamId::MIN, StreamId::MAX)
         .map(|e| e.id)
@@ -370,8 +369,8 @@ fn names_are_stored_once_and_memory_shrinks() {
 }
 
 #[test]
-fn a_forged_image_is_refused_or_harmless() {
-    let mut draws = Dice(1);
+fn a_corrupted_image_is_rejected_or_loads_consistently() {
+    let mut rng = TestRng(1);
     let mut stream = job_events(150);
     for n in 1..50 {
         assert!(stream.delete(id(1_700_000_000_000 + 21 * n, 0)));
@@ -390,21 +389,21 @@ fn a_forged_image_is_refused_or_harmless() {
         }
     }
     let image = image_of(&stream);
-    let mut taken = 0;
+    let mut accepted = 0;
     for _ in 0..3000 {
         let mut forged = image.clone();
-        for _ in 0..1 + draws.below(3) {
-            let at = draws.below(forged.len());
-            forged[at] = match draws.below(2) {
-                0 => forged[at] ^ 1 << draws.below(8),
-                _ => draws.below(256) as u8,
+        for _ in 0..1 + rng.below(3) {
+            let at = rng.below(forged.len());
+            forged[at] = match rng.below(2) {
+                0 => forged[at] ^ 1 << rng.below(8),
+                _ => rng.below(256) as u8,
             };
         }
         let mut reader = ImageReader::new(&forged);
         let Ok(mut stream) = Stream::read_image(&mut reader) else {
             continue;
         };
-        taken += 1;
+        accepted += 1;
         let entries = stream.range(StreamId::MIN, StreamId::MAX);
         let ids: Vec<StreamId> = entries.map(|entry| entry.id).collect();
         assert_eq!(ids.len(), stream.len());
@@ -416,9 +415,9 @@ fn a_forged_image_is_refused_or_harmless() {
         for name in names {
             stream.deliver(&name, b"three", 5, true, 8, StreamRules::V2);
             stream.change_group(&name, |group| {
-                let held = held(group);
-                assert!(held.keys().step_by(2).all(|id| group.acknowledge(*id)));
-                group.leave(b"one");
+                let model = model_of(group);
+                assert!(model.keys().step_by(2).all(|id| group.acknowledge(*id)));
+                group.remove_consumer(b"one");
             });
         }
         if let Some(next) = stream.last_id().next() {
@@ -428,5 +427,5 @@ fn a_forged_image_is_refused_or_harmless() {
         }
         read_back(&image_of(&stream)).unwrap();
     }
-    assert!(taken > 200, "{taken}");
+    assert!(accepted > 200, "{accepted}");
 }

@@ -1,6 +1,6 @@
 //! Trimming: what goes from the front of a stream.
 
-use crate::limits::FREED_HERE_MAX;
+use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::block::Block;
@@ -50,7 +50,7 @@ pub struct Trim {
 
 /// What a trim takes away.
 #[derive(Debug, Clone, Default)]
-pub struct Cut {
+pub struct TrimPlan {
     /// Whole blocks from the front.
     blocks: usize,
     /// Entries of the block behind them.
@@ -61,8 +61,8 @@ pub struct Cut {
     pending: Vec<StreamId>,
 }
 
-impl Cut {
-    pub fn is_nothing(&self) -> bool {
+impl TrimPlan {
+    pub fn is_empty(&self) -> bool {
         self.blocks + self.entries == 0 && self.scattered.is_empty()
     }
 
@@ -76,110 +76,110 @@ impl Cut {
 impl Stream {
     /// What `trim` would take away now. O(blocks that go + entries of a block); where groups count, O(entries
     /// that are looked at) for each group.
-    pub fn cut(&self, trim: &Trim) -> Cut {
+    pub fn plan_trim(&self, trim: &Trim) -> TrimPlan {
         match trim.references {
-            References::Acked if !self.groups.is_empty() => self.cut_acknowledged(trim),
+            References::Acked if !self.groups.is_empty() => self.plan_acknowledged(trim),
             References::Delete => {
-                let cut = self.cut_front(trim);
-                let pending = self.pending_in(&cut);
-                Cut { pending, ..cut }
+                let plan = self.plan_front(trim);
+                let pending = self.pending_in(&plan);
+                TrimPlan { pending, ..plan }
             }
-            _ => self.cut_front(trim),
+            _ => self.plan_front(trim),
         }
     }
 
-    /// The ids at the front that go with `cut` and are pending in a group.
-    fn pending_in(&self, cut: &Cut) -> Vec<StreamId> {
-        let Some(first) = self.first().filter(|_| !cut.is_nothing()) else {
+    /// The ids at the front that go with `plan` and are pending in a group.
+    fn pending_in(&self, plan: &TrimPlan) -> Vec<StreamId> {
+        let Some(first) = self.first().filter(|_| !plan.is_empty()) else {
             return Vec::new();
         };
-        let rest = self.blocks.range(cut.blocks..);
-        let kept = rest.flat_map(Block::entries).nth(cut.entries);
+        let rest = self.blocks.range(plan.blocks..);
+        let first_kept = rest.flat_map(Block::entries).nth(plan.entries);
         let pending = self.groups.values().flat_map(|group| {
             let ids = group.pending_from(first.id).map(|pending| pending.id);
-            ids.take_while(|id| kept.is_none_or(|kept| *id < kept.id))
+            ids.take_while(|id| first_kept.is_none_or(|first_kept| *id < first_kept.id))
         });
         pending.filter(|id| self.contains(*id)).collect()
     }
 
     /// Skips the entries that a group awaits. As in Redis, it ends
     /// with the first block that an unconditional trim would not remove as a whole.
-    fn cut_acknowledged(&self, trim: &Trim) -> Cut {
+    fn plan_acknowledged(&self, trim: &Trim) -> TrimPlan {
         let read_by_all = self.groups.values().map(|group| group.last_id).min();
-        let (mut cut, mut gone) = (Cut::default(), 0);
+        let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for (at, block) in self.blocks.iter().enumerate() {
-            if Some(block.first) > read_by_all || gone + block.live as usize > trim.limit {
+            if Some(block.first) > read_by_all || removed + block.live as usize > trim.limit {
                 break;
             }
             let ids = block.entries().map(|entry| entry.id);
-            let free = ids.filter(|id| !self.is_awaited(*id));
+            let acknowledged = ids.filter(|id| !self.is_unacknowledged(*id));
             let ids: Vec<StreamId> = match trim.to {
-                TrimTo::Length(length) => free
-                    .take((self.len - gone).saturating_sub(length))
+                TrimTo::Length(length) => acknowledged
+                    .take((self.len - removed).saturating_sub(length))
                     .collect(),
-                TrimTo::Id(min) => free.take_while(|id| *id < min).collect(),
+                TrimTo::Id(min) => acknowledged.take_while(|id| *id < min).collect(),
             };
-            let is_last = !trim.to.covers(block, self.len - gone);
-            gone += ids.len();
+            let is_last = !trim.to.covers(block, self.len - removed);
+            removed += ids.len();
             if !ids.is_empty() {
-                cut.scattered.push((at, ids));
+                plan.scattered.push((at, ids));
             }
             if is_last {
                 break;
             }
         }
-        cut
+        plan
     }
 
-    fn cut_front(&self, trim: &Trim) -> Cut {
-        let (mut cut, mut gone) = (Cut::default(), 0);
+    fn plan_front(&self, trim: &Trim) -> TrimPlan {
+        let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for block in &self.blocks {
             let live = block.live as usize;
-            if gone + live > trim.limit {
+            if removed + live > trim.limit {
                 break;
             }
-            if trim.to.covers(block, self.len - gone) {
-                cut.blocks += 1;
-                gone += live;
+            if trim.to.covers(block, self.len - removed) {
+                plan.blocks += 1;
+                removed += live;
                 continue;
             }
             if !trim.is_approximate || trim.references != References::Keep {
-                cut.entries = match trim.to {
-                    TrimTo::Length(length) => (self.len - gone).saturating_sub(length),
+                plan.entries = match trim.to {
+                    TrimTo::Length(length) => (self.len - removed).saturating_sub(length),
                     TrimTo::Id(id) => block.entries().take_while(|entry| entry.id < id).count(),
                 };
             }
             break;
         }
-        cut
+        plan
     }
 
-    /// Takes away what was found by [`Stream::cut`] just before. Answers how many entries went.
-    pub fn trim(&mut self, cut: Cut) -> usize {
+    /// Takes away what was found by [`Stream::plan_trim`] just before. Answers how many entries went.
+    pub fn trim(&mut self, plan: TrimPlan) -> usize {
         let before = self.len;
-        for id in cut.pending {
+        for id in plan.pending {
             self.remove_references(id);
         }
         // From the back: a block that goes moves those after it.
-        for (at, ids) in cut.scattered.iter().rev() {
+        for (at, ids) in plan.scattered.iter().rev() {
             self.change_block(*at, |block| block.delete_all(ids));
             self.len -= ids.len();
-            self.tidy(*at);
+            self.reclaim_block(*at);
         }
-        for block in self.blocks.range(..cut.blocks) {
+        for block in self.blocks.range(..plan.blocks) {
             self.len -= block.live as usize;
             self.entry_bytes -= block.bytes();
         }
-        let gone = self.blocks.drain(..cut.blocks);
-        if gone.len() > FREED_HERE_MAX {
-            discard(gone.collect::<Vec<_>>());
+        let removed = self.blocks.drain(..plan.blocks);
+        if removed.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(removed.collect::<Vec<_>>());
         } else {
-            drop(gone);
+            drop(removed);
         }
-        if cut.entries > 0 {
-            self.change_block(0, |block| block.delete_front(cut.entries));
-            self.len -= cut.entries;
-            self.tidy(0);
+        if plan.entries > 0 {
+            self.change_block(0, |block| block.delete_front(plan.entries));
+            self.len -= plan.entries;
+            self.reclaim_block(0);
         }
         if self.blocks.len() < self.blocks.capacity() / 4 {
             self.blocks.shrink_to(2 * self.blocks.len());

@@ -5,22 +5,22 @@ use std::time::Duration;
 use crate::kit::{Cluster, Value, bulk, error, integer, ok};
 
 #[test]
-fn a_user_is_there_on_every_node_and_gone_from_every_node() {
+fn setuser_and_deluser_apply_on_every_node() {
     let mut cluster = Cluster::of_three(&[]);
     let rules = "ACL SETUSER alice on >foo ~a:* &* +@all";
-    assert_eq!(cluster.connect(0).ask(rules), ok());
+    assert_eq!(cluster.connect(0).run(rules), ok());
     let mut connections: Vec<_> = (0..3)
         .map(|node| {
             cluster.await_some("the user is known", |cluster| {
                 let mut connection = cluster.connect(node);
-                (connection.ask("AUTH alice foo") == ok()).then_some(connection)
+                (connection.run("AUTH alice foo") == ok()).then_some(connection)
             })
         })
         .collect();
     for connection in &mut connections {
-        assert_eq!(connection.ask("SET a:1 x"), ok());
+        assert_eq!(connection.run("SET a:1 x"), ok());
         let refused = error("NOPERM No permissions to access a key");
-        assert_eq!(connection.ask("SET b:1 x"), refused);
+        assert_eq!(connection.run("SET b:1 x"), refused);
         // Scripts run on every node, each time with the rights of who sent them.
         let script = ["EVAL", "return redis.pcall('set', 'b:1', 'x')", "0"];
         let reply = connection.call(&script).expect("a reply");
@@ -34,50 +34,50 @@ fn a_user_is_there_on_every_node_and_gone_from_every_node() {
     let leader = cluster.leader();
     cluster.kill(leader);
     let other = cluster.leader();
-    assert_eq!(cluster.connect(other).ask("AUTH alice foo"), ok());
+    assert_eq!(cluster.connect(other).run("AUTH alice foo"), ok());
     cluster.start(leader, &[]);
     cluster.wait_for_all(3);
-    assert_eq!(cluster.connect(leader).ask("AUTH alice foo"), ok());
+    assert_eq!(cluster.connect(leader).run("AUTH alice foo"), ok());
     connections.remove(leader);
-    assert_eq!(cluster.connect(leader).ask("ACL DELUSER alice"), integer(1));
+    assert_eq!(cluster.connect(leader).run("ACL DELUSER alice"), integer(1));
     for mut connection in connections {
-        assert_eq!(connection.rest().expect("it is closed"), b"");
+        assert_eq!(connection.read_to_end().expect("it is closed"), b"");
     }
 }
 
 #[test]
-fn a_cluster_with_a_password_is_closed_from_the_beginning() {
-    let mut cluster = Cluster::together(4, 1, &["--requirepass", "foo"]);
+fn requirepass_is_enforced_throughout_bootstrap() {
+    let mut cluster = Cluster::on_loopback(4, 1, &["--requirepass", "foo"]);
     let peers = cluster.peers(3);
     for node in 0..3 {
         cluster.start(node, &["--cluster-peers", &peers, "--expect", "3"]);
     }
     for node in 0..3 {
         cluster.await_some("it knows its users", |cluster| {
-            let mut connection = cluster.entrance(node).open(Duration::from_secs(10)).ok()?;
+            let mut connection = cluster.endpoint(node).open(Duration::from_secs(10)).ok()?;
             let reply = connection.call(&["SET", "a", "1"]).ok()?;
-            let is_closed = matches!(&reply, Value::Error(text) if text.starts_with("LOADING"));
+            let is_loading = matches!(&reply, Value::Error(text) if text.starts_with("LOADING"));
             assert!(
-                is_closed || reply == error("NOAUTH Authentication required."),
+                is_loading || reply == error("NOAUTH Authentication required."),
                 "{reply:?}"
             );
-            (!is_closed).then_some(())
+            (!is_loading).then_some(())
         });
         let mut connection = cluster
-            .entrance(node)
+            .endpoint(node)
             .open(Duration::from_secs(10))
             .unwrap();
-        assert_eq!(connection.ask("AUTH foo"), ok());
-        assert_eq!(connection.ask("SET a 1"), ok());
-        assert_eq!(connection.ask("ACL WHOAMI"), bulk("default"));
+        assert_eq!(connection.run("AUTH foo"), ok());
+        assert_eq!(connection.run("SET a 1"), ok());
+        assert_eq!(connection.run("ACL WHOAMI"), bulk("default"));
     }
 }
 
 #[test]
-fn a_node_without_its_cluster_lets_nobody_change_anything() {
-    let mut cluster = Cluster::together(2, 1, &["--requirepass", "foo"]);
-    let nobody = cluster.address(1);
-    cluster.start(0, &["--join", &nobody]);
+fn a_node_that_has_not_joined_rejects_commands_with_loading() {
+    let mut cluster = Cluster::on_loopback(2, 1, &["--requirepass", "foo"]);
+    let unreachable = cluster.address(1);
+    cluster.start(0, &["--join", &unreachable]);
     let mut connection = cluster.connect(0);
     // It waits for as long as it may still hear from the others.
     for request in [
@@ -93,9 +93,9 @@ fn a_node_without_its_cluster_lets_nobody_change_anything() {
         "RAFT SNAPSHOT",
         "SHUTDOWN",
     ] {
-        let reply = connection.ask(request);
+        let reply = connection.run(request);
         assert!(reply.is_error("LOADING "), "{request}: {reply:?}");
     }
-    assert_eq!(connection.ask("PING"), Value::Simple("PONG".into()));
-    assert!(connection.ask("INFO").text().contains("raft_node_id"));
+    assert_eq!(connection.run("PING"), Value::Simple("PONG".into()));
+    assert!(connection.run("INFO").text().contains("raft_node_id"));
 }

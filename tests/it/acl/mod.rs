@@ -14,13 +14,13 @@ mod cluster;
 mod logins;
 mod restarts;
 mod secrets;
-mod start;
+mod startup;
 
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::kit::{Server, Wire, on_each, shown};
+use crate::kit::{Server, TestClient, for_each_core_count, format_reply};
 
 /// Every script, in order of its name.
 fn scripts() -> Vec<PathBuf> {
@@ -32,9 +32,9 @@ fn scripts() -> Vec<PathBuf> {
 }
 
 /// The script with the replies that its requests get.
-fn play(script: &str, server: &Server) -> String {
-    let mut played = String::new();
-    let mut wires: HashMap<String, Wire> = HashMap::new();
+fn run_script(script: &str, server: &Server) -> String {
+    let mut actual = String::new();
+    let mut clients: HashMap<String, TestClient> = HashMap::new();
     let mut name = "first".to_string();
     for line in script.lines() {
         if let Some(other) = line.strip_prefix("!as ") {
@@ -43,39 +43,41 @@ fn play(script: &str, server: &Server) -> String {
             // A reply of before.
             continue;
         }
-        played.push_str(line);
-        played.push('\n');
+        actual.push_str(line);
+        actual.push('\n');
         if let Some(request) = line.strip_prefix("> ") {
-            let wire = wires.entry(name.clone()).or_insert_with(|| server.wire());
-            wire.send(format!("{request}\r\n"));
-            let reply = match wire.try_reply() {
-                Some(reply) => shown(&reply),
+            let client = clients
+                .entry(name.clone())
+                .or_insert_with(|| server.client());
+            client.send(format!("{request}\r\n"));
+            let reply = match client.try_reply() {
+                Some(reply) => format_reply(&reply),
                 None => "closed".into(),
             };
             // No line of a reply may look like one of the script.
-            played.push_str(&format!("{}\n", format!("={reply}").replace('\n', "\\n")));
+            actual.push_str(&format!("{}\n", format!("={reply}").replace('\n', "\\n")));
         }
     }
-    played
+    actual
 }
 
 /// Back to a server that nobody has told of users.
 fn reset(server: &Server) {
-    let mut wire = server.wire();
-    for user in wire.run("ACL USERS").elements() {
+    let mut client = server.client();
+    for user in client.run("ACL USERS").elements() {
         if user.text() != "default" {
-            wire.call(&["ACL", "DELUSER", &user.text()]);
+            client.call(&["ACL", "DELUSER", &user.text()]);
         }
     }
-    wire.run("ACL SETUSER default reset on nopass ~* &* +@all");
-    wire.run("ACL LOG RESET");
-    wire.run("FLUSHALL");
+    client.run("ACL SETUSER default reset on nopass ~* &* +@all");
+    client.run("ACL LOG RESET");
+    client.run("FLUSHALL");
 }
 
 #[test]
-fn scripts_play_as_written() {
+fn golden_scripts_match() {
     let update = std::env::var_os("GOLDEN_UPDATE").is_some();
-    on_each(|server| {
+    for_each_core_count(|server| {
         for path in scripts() {
             let script = fs::read_to_string(&path).expect("a script is text");
             assert!(
@@ -84,16 +86,16 @@ fn scripts_play_as_written() {
                 path.display()
             );
             reset(&server);
-            let played = play(&script, &server);
+            let actual = run_script(&script, &server);
             if update {
-                fs::write(&path, &played).expect("the script can be written");
+                fs::write(&path, &actual).expect("the script can be written");
                 continue;
             }
-            let lines = script.lines().zip(played.lines()).enumerate();
+            let lines = script.lines().zip(actual.lines()).enumerate();
             for (number, (want, have)) in lines {
                 assert_eq!(want, have, "{}:{}", path.display(), number + 1);
             }
-            assert_eq!(script.lines().count(), played.lines().count());
+            assert_eq!(script.lines().count(), actual.lines().count());
         }
     });
 }

@@ -1,24 +1,24 @@
 //! A member that restarts without its peers revives no credentials.
 
-use crate::kit::{Cluster, Connection, PATIENCE, Value, bulk, eventually, integer, ok};
+use crate::kit::{Cluster, Connection, TEST_TIMEOUT, Value, bulk, eventually, integer, ok};
 
 fn open(cluster: &Cluster, node: usize) -> Connection {
     cluster.await_some("it accepts", |cluster| {
-        cluster.entrance(node).open(PATIENCE).ok()
+        cluster.endpoint(node).open(TEST_TIMEOUT).ok()
     })
 }
 
 fn log_in(cluster: &Cluster, node: usize, password: &str) -> Connection {
     cluster.await_some("the password works", |cluster| {
         let mut connection = open(cluster, node);
-        (connection.ask(&format!("AUTH {password}")) == ok()).then_some(connection)
+        (connection.run(&format!("AUTH {password}")) == ok()).then_some(connection)
     })
 }
 
 #[test]
 fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[3, 1, 1]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[3, 1, 1]);
+    cluster.bootstrap(3);
     let mut admin = cluster.connect(0);
     for request in [
         "SET k v",
@@ -29,14 +29,14 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
         "CONFIG SET requirepass new",
         "ACL SETUSER narrowed resetkeys ~other",
     ] {
-        assert_eq!(admin.ask(request), ok(), "{request}");
+        assert_eq!(admin.run(request), ok(), "{request}");
     }
     // Node 1 has no checkpoint.
     let mut other = log_in(&cluster, 1, "new");
-    assert_eq!(admin.ask("ACL DELUSER gone"), integer(1));
+    assert_eq!(admin.run("ACL DELUSER gone"), integer(1));
     cluster.kill(0);
     eventually("it has applied the deletion", || {
-        other.ask("ACL GETUSER gone") == Value::Nil
+        other.run("ACL GETUSER gone") == Value::Nil
     });
     cluster.kill(1);
     cluster.kill(2);
@@ -44,25 +44,25 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
     for node in [0, 1] {
         cluster.start(node, &[]);
         for request in ["AUTH old", "AUTH gone pw"] {
-            let reply = open(&cluster, node).ask(request);
+            let reply = open(&cluster, node).run(request);
             assert!(reply.is_error("WRONGPASS"), "{request}: {reply:?}");
         }
         let mut operator = log_in(&cluster, node, "new");
-        assert_eq!(operator.ask("CONFIG SET maxclients 99"), ok());
-        let stale = operator.ask("WITH CONSISTENCY stale GET k");
+        assert_eq!(operator.run("CONFIG SET maxclients 99"), ok());
+        let stale = operator.run("WITH CONSISTENCY stale GET k");
         match node {
             0 => assert_eq!(stale, bulk("v")),
             _ => assert!(stale.is_error("LOADING"), "{stale:?}"),
         }
         let mut narrowed = log_in(&cluster, node, "narrowed pw");
         let script = "WITH CONSISTENCY stale EVAL_RO return(redis.call('get','k')) 0";
-        assert!(narrowed.ask(script).is_error("LOADING"));
-        assert!(narrowed.ask("GET k").is_error("NOPERM"));
+        assert!(narrowed.run(script).is_error("LOADING"));
+        assert!(narrowed.run("GET k").is_error("NOPERM"));
         if node == 0 {
-            assert_eq!(narrowed.ask("MULTI"), ok());
-            narrowed.ask("EVAL_RO return(redis.call('get','k')) 0");
-            assert_eq!(operator.ask("CONFIG SET consistency stale"), ok());
-            assert!(narrowed.ask("EXEC").elements()[0].is_error("LOADING"));
+            assert_eq!(narrowed.run("MULTI"), ok());
+            narrowed.run("EVAL_RO return(redis.call('get','k')) 0");
+            assert_eq!(operator.run("CONFIG SET consistency stale"), ok());
+            assert!(narrowed.run("EXEC").elements()[0].is_error("LOADING"));
         }
         cluster.kill(node);
     }
@@ -71,24 +71,24 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
     (0..2).for_each(|node| cluster.start(node, &[]));
     let mut operator = log_in(&cluster, 0, "new");
     eventually("there is a leader", || {
-        operator.ask("CONFIG SET requirepass newest") == ok()
+        operator.run("CONFIG SET requirepass newest") == ok()
     });
     (0..2).for_each(|node| drop(log_in(&cluster, node, "newest")));
 }
 
 #[test]
-fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
-    let Some(mut cluster) = Cluster::apart(2, 1, &[]) else {
+fn a_restarted_member_never_replies_protected_mode_when_a_password_is_set() {
+    let Some(mut cluster) = Cluster::with_network(2, 1, &[]) else {
         return;
     };
-    cluster.begin(2);
-    assert_eq!(cluster.connect(0).ask("CONFIG SET requirepass pw"), ok());
-    assert_eq!(log_in(&cluster, 0, "pw").ask("SAVE"), ok());
+    cluster.bootstrap(2);
+    assert_eq!(cluster.connect(0).run("CONFIG SET requirepass pw"), ok());
+    assert_eq!(log_in(&cluster, 0, "pw").run("SAVE"), ok());
     (0..2).for_each(|node| cluster.kill(node));
-    let remote = cluster.entrance(1).at(cluster.address(0).parse().unwrap());
+    let remote = cluster.endpoint(1).at(cluster.address(0).parse().unwrap());
     let auth = |cluster: &Cluster| {
         cluster.await_some("a reply", |_| {
-            remote.open(PATIENCE).ok()?.call(&["AUTH", "pw"]).ok()
+            remote.open(TEST_TIMEOUT).ok()?.call(&["AUTH", "pw"]).ok()
         })
     };
     cluster.start(0, &[]);
@@ -98,7 +98,7 @@ fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
     std::fs::write(cluster.directory(0).join("users"), "damaged").unwrap();
     cluster.start(0, &[]);
     assert!(auth(&cluster).is_error("LOADING"));
-    assert!(open(&cluster, 0).ask("INFO").is_error("LOADING"));
+    assert!(open(&cluster, 0).run("INFO").is_error("LOADING"));
     cluster.start(1, &[]);
     eventually("it knows its users", || auth(&cluster) == ok());
 }
@@ -106,7 +106,7 @@ fn a_remote_client_is_never_told_that_a_restarted_member_has_no_password() {
 /// The checkpoint is of the old cluster version, and only the log has the rise.
 #[test]
 fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
-    let mut cluster = Cluster::together(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
     let peers = cluster.peers(2);
     cluster.start(0, &["--cluster-peers", &peers]);
     cluster.start_with(
@@ -119,13 +119,13 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     eventually("version 2", || {
         cluster.number(0, "raft_cluster_version") == 2
     });
-    assert_eq!(admin.ask("SAVE"), ok());
+    assert_eq!(admin.run("SAVE"), ok());
     cluster.stop(1);
     cluster.start(1, &[]);
     let file = cluster.directory(0).join("version");
     let stored = || std::fs::read_to_string(&file).unwrap();
     eventually("version 3", || stored() == "3\n");
-    assert_eq!(admin.ask("CONFIG SET requirepass new"), ok());
+    assert_eq!(admin.run("CONFIG SET requirepass new"), ok());
     cluster.kill(1);
     for _ in 0..2 {
         cluster.stop(0);

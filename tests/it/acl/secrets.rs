@@ -3,16 +3,16 @@
 use std::fs;
 use std::path::Path;
 
-use crate::kit::{Server, Value, on_each};
+use crate::kit::{Server, Value, for_each_core_count};
 
 /// In every password of the test.
-const MARK: &str = "s3cr3t";
+const SECRET: &str = "s3cr3t";
 
-fn files(folder: &Path, found: &mut Vec<u8>) {
+fn read_all_files(folder: &Path, found: &mut Vec<u8>) {
     for item in fs::read_dir(folder).expect("a folder") {
         let path = item.expect("an item").path();
         match path.is_dir() {
-            true => files(&path, found),
+            true => read_all_files(&path, found),
             // Some are there for a moment.
             false => found.extend(fs::read(&path).unwrap_or_default()),
         }
@@ -20,11 +20,11 @@ fn files(folder: &Path, found: &mut Vec<u8>) {
 }
 
 fn check(server: &Server) {
-    let mut monitor = server.wire();
+    let mut monitor = server.client();
     monitor.run("MONITOR");
-    let mut wire = server.wire();
-    wire.run("CONFIG SET slowlog-log-slower-than 0 loglevel debug");
-    let mut said = Vec::new();
+    let mut client = server.client();
+    client.run("CONFIG SET slowlog-log-slower-than 0 loglevel debug");
+    let mut outputs = Vec::new();
     for request in [
         "ACL SETUSER alice on >s3cr3t-1 +@all ~*",
         "ACL SETUSER alice <s3cr3t-nosuch",
@@ -59,28 +59,28 @@ fn check(server: &Server) {
         "ACL GETUSER alice",
         "CONFIG GET *",
     ] {
-        said.push(format!("{request}: {:?}", text(&wire.run(request))));
+        outputs.push(format!("{request}: {:?}", text(&client.run(request))));
     }
-    wire.run("CONFIG SET loglevel notice");
-    wire.run("ECHO the-end");
+    client.run("CONFIG SET loglevel notice");
+    client.run("ECHO the-end");
     loop {
         let line = monitor.reply().text();
-        said.push(format!("MONITOR: {line}"));
+        outputs.push(format!("MONITOR: {line}"));
         if line.contains("the-end") {
             break;
         }
     }
-    said.extend(server.said().lines().map(|line| format!("log: {line}")));
-    for line in said {
+    outputs.extend(server.output().lines().map(|line| format!("log: {line}")));
+    for line in outputs {
         let (request, reply) = line.split_once(": ").expect("a reply");
-        assert!(!reply.contains(MARK), "{request}: {reply}");
+        assert!(!reply.contains(SECRET), "{request}: {reply}");
     }
-    let mut kept = Vec::new();
-    files(server.directory(), &mut kept);
-    assert!(kept.len() > 1000);
-    let found = kept
-        .windows(MARK.len())
-        .any(|bytes| bytes == MARK.as_bytes());
+    let mut persisted = Vec::new();
+    read_all_files(server.directory(), &mut persisted);
+    assert!(persisted.len() > 1000);
+    let found = persisted
+        .windows(SECRET.len())
+        .any(|bytes| bytes == SECRET.as_bytes());
     assert!(!found, "a password is on disk");
 }
 
@@ -97,6 +97,6 @@ fn text(value: &Value) -> String {
 }
 
 #[test]
-fn no_password_is_said_shown_or_kept() {
-    on_each(|server| check(&server));
+fn passwords_never_appear_in_replies_logs_or_files() {
+    for_each_core_count(|server| check(&server));
 }

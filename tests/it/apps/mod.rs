@@ -11,13 +11,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::clients::{program, python, run};
+use crate::clients::{python, run, timed_command};
 use crate::kit::{Cluster, Forwarder, Script, Server};
 
 /// Numbers of cores that make one shard and three.
 const CORES: [usize; 2] = [1, 4];
 
-fn node() -> PathBuf {
+fn nodejs() -> PathBuf {
     "node".into()
 }
 
@@ -27,165 +27,165 @@ fn path(script: &str) -> PathBuf {
 }
 
 /// Runs a script on one node at each of [`CORES`]: at once, as most of the time it waits.
-fn works(interpreter: &Path, script: &str) {
+fn check_single_node(interpreter: &Path, script: &str) {
     std::thread::scope(|scope| {
         for cores in CORES {
             scope.spawn(move || {
                 let server = Server::start(cores, &[]);
                 let address = format!("127.0.0.1:{}", server.port());
-                let said = run(
+                let output = run(
                     interpreter,
                     &[path(script).display().to_string(), address],
                     None,
                 );
-                assert!(said.contains("all well"), "{said}");
+                assert!(output.contains("all well"), "{output}");
             });
         }
     });
 }
 
 /// Runs a script on three nodes, through one that follows.
-fn works_through_a_follower(interpreter: &Path, script: &str) {
+fn check_through_follower(interpreter: &Path, script: &str) {
     let cluster = Cluster::of_three(&[]);
-    let mut command = program(interpreter);
+    let mut command = timed_command(interpreter);
     let follower = cluster.follower();
     command.arg(path(script)).arg(cluster.address(follower));
-    cluster.beside(follower, &mut command);
-    let said = Script::start(command).line();
-    assert!(said.contains("all well"), "{said}");
+    cluster.set_namespace(follower, &mut command);
+    let output = Script::start(command).line();
+    assert!(output.contains("all well"), "{output}");
 }
 
 /// Where the workers of an application find another node when theirs is gone.
-enum Finding {
+enum Failover {
     /// They are told of all.
-    Themselves,
+    ClientSide,
     /// By a [`Forwarder`].
     Forwarded,
 }
 
 /// Runs workers at three nodes, and kills the leader when half of the jobs are under way.
-fn survives(interpreter: &Path, script: &str, finding: Finding) {
+fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
     let mut cluster = Cluster::of_three(&[]);
-    let forwarders: Vec<Forwarder> = match finding {
-        Finding::Themselves => Vec::new(),
-        Finding::Forwarded => (0..3)
+    let forwarders: Vec<Forwarder> = match failover {
+        Failover::ClientSide => Vec::new(),
+        Failover::Forwarded => (0..3)
             .map(|node| Forwarder::start(&cluster, node))
             .collect(),
     };
-    let addresses: Vec<String> = match finding {
-        Finding::Themselves => (0..3).map(|node| cluster.address(node)).collect(),
-        Finding::Forwarded => forwarders.iter().map(Forwarder::address).collect(),
+    let addresses: Vec<String> = match failover {
+        Failover::ClientSide => (0..3).map(|node| cluster.address(node)).collect(),
+        Failover::Forwarded => forwarders.iter().map(Forwarder::address).collect(),
     };
-    let mut command = program(interpreter);
+    let mut command = timed_command(interpreter);
     command.arg(path(script)).args(addresses);
-    cluster.beside(0, &mut command);
+    cluster.set_namespace(0, &mut command);
     let mut script = Script::start(command);
     assert_eq!(script.line(), "kill");
     let leader = cluster.leader();
     cluster.kill(leader);
-    script.tell("killed");
-    let said = script.line();
-    assert!(said.contains("all well"), "{said}");
+    script.send_line("killed");
+    let output = script.line();
+    assert!(output.contains("all well"), "{output}");
 }
 
 #[test]
 fn celery() {
-    works(&python(), "celery_jobs.py");
+    check_single_node(&python(), "celery_jobs.py");
 }
 
 #[test]
 fn rq() {
-    works(&python(), "rq_jobs.py");
+    check_single_node(&python(), "rq_jobs.py");
 }
 
 #[test]
 fn bullmq() {
-    works(&node(), "bullmq_jobs.js");
+    check_single_node(&nodejs(), "bullmq_jobs.js");
 }
 
 #[test]
 fn huey() {
-    works(&python(), "huey_jobs.py");
+    check_single_node(&python(), "huey_jobs.py");
 }
 
 #[test]
 fn dramatiq() {
-    works(&python(), "dramatiq_jobs.py");
+    check_single_node(&python(), "dramatiq_jobs.py");
 }
 
 #[test]
 fn django() {
-    works(&python(), "django_site.py");
+    check_single_node(&python(), "django_site.py");
 }
 
 #[test]
 fn walrus() {
-    works(&python(), "walrus_locks.py");
+    check_single_node(&python(), "walrus_locks.py");
 }
 
 #[test]
 fn ioredis_with_node_redis() {
-    works(&node(), "two_clients.js");
+    check_single_node(&nodejs(), "two_clients.js");
 }
 
 /// For applications whose scripts publish.
-fn works_everywhere(interpreter: &Path, script: &str) {
-    works(interpreter, script);
-    works_through_a_follower(interpreter, script);
+fn check_single_node_and_follower(interpreter: &Path, script: &str) {
+    check_single_node(interpreter, script);
+    check_through_follower(interpreter, script);
 }
 
 #[test]
 fn bull() {
-    works_everywhere(&node(), "bull_jobs.js");
+    check_single_node_and_follower(&nodejs(), "bull_jobs.js");
 }
 
 #[test]
 fn bottleneck() {
-    works_everywhere(&node(), "bottleneck_limits.js");
+    check_single_node_and_follower(&nodejs(), "bottleneck_limits.js");
 }
 
 #[test]
 fn bee_queue() {
-    works_everywhere(&node(), "bee_queue_jobs.js");
+    check_single_node_and_follower(&nodejs(), "bee_queue_jobs.js");
 }
 
 #[test]
 fn pydocket() {
-    works_everywhere(&python(), "docket_tasks.py");
+    check_single_node_and_follower(&python(), "docket_tasks.py");
 }
 
 #[test]
-fn celery_survives_the_leader() {
-    survives(&python(), "celery_jobs.py", Finding::Themselves);
+fn celery_survives_a_leader_crash() {
+    check_failover(&python(), "celery_jobs.py", Failover::ClientSide);
 }
 
 #[test]
-fn bullmq_survives_the_leader() {
-    survives(&node(), "bullmq_jobs.js", Finding::Forwarded);
+fn bullmq_survives_a_leader_crash() {
+    check_failover(&nodejs(), "bullmq_jobs.js", Failover::Forwarded);
 }
 
 #[test]
 #[ignore = "takes long"]
-fn the_others_survive_the_leader() {
+fn rq_huey_and_dramatiq_survive_a_leader_crash() {
     for script in ["rq_jobs.py", "huey_jobs.py", "dramatiq_jobs.py"] {
-        survives(&python(), script, Finding::Forwarded);
+        check_failover(&python(), script, Failover::Forwarded);
     }
 }
 
 #[test]
 #[ignore = "takes long"]
-fn all_work_through_a_follower() {
-    let of_python = [
+fn all_applications_work_through_a_follower() {
+    let job_queues = [
         "celery_jobs.py",
         "rq_jobs.py",
         "huey_jobs.py",
         "dramatiq_jobs.py",
     ];
     let others = ["django_site.py", "walrus_locks.py"];
-    for script in of_python.into_iter().chain(others) {
-        works_through_a_follower(&python(), script);
+    for script in job_queues.into_iter().chain(others) {
+        check_through_follower(&python(), script);
     }
     for script in ["bullmq_jobs.js", "two_clients.js"] {
-        works_through_a_follower(&node(), script);
+        check_through_follower(&nodejs(), script);
     }
 }

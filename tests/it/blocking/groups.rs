@@ -3,12 +3,12 @@
 
 use std::time::Instant;
 
-use crate::kit::{Value, bulk, integer, on_each};
+use crate::kit::{Value, bulk, for_each_core_count, integer};
 
-use super::{await_blocked, popped, waiting};
+use super::{await_blocked, blocked_client, popped};
 
 /// What one consumer is given of one stream: an entry with a field `n`.
-fn given(key: &str, id: &str, n: &str) -> Value {
+fn entry_reply(key: &str, id: &str, n: &str) -> Value {
     let entry = Value::Array(vec![bulk(id), popped(&["n", n])]);
     let entries = Value::Array(vec![entry]);
     Value::Array(vec![Value::Array(vec![bulk(key), entries])])
@@ -19,38 +19,38 @@ fn read(group: &str, consumer: &str) -> String {
 }
 
 #[test]
-fn each_entry_goes_to_who_waits_longest() {
-    on_each(|server| {
-        let mut control = server.wire();
+fn each_entry_goes_to_the_longest_waiting_consumer() {
+    for_each_core_count(|server| {
+        let mut control = server.client();
         for key in ["s", "other"] {
             for group in ["g", "h"] {
                 control.run(&format!("XGROUP CREATE {key} {group} $ MKSTREAM"));
             }
         }
-        let mut first = waiting(&server, &mut control, &read("g", "one"), 1);
-        let mut second = waiting(&server, &mut control, &read("g", "two"), 2);
-        let mut apart = waiting(&server, &mut control, &read("h", "one"), 3);
-        let mut plain = waiting(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 4);
+        let mut first = blocked_client(&server, &mut control, &read("g", "one"), 1);
+        let mut second = blocked_client(&server, &mut control, &read("g", "two"), 2);
+        let mut other_group = blocked_client(&server, &mut control, &read("h", "one"), 3);
+        let mut plain = blocked_client(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 4);
         control.run("XADD s 1 n 1");
-        assert_eq!(first.reply(), given("s", "1-0", "1"));
-        assert_eq!(apart.reply(), given("s", "1-0", "1"));
-        assert_eq!(plain.reply(), given("s", "1-0", "1"));
+        assert_eq!(first.reply(), entry_reply("s", "1-0", "1"));
+        assert_eq!(other_group.reply(), entry_reply("s", "1-0", "1"));
+        assert_eq!(plain.reply(), entry_reply("s", "1-0", "1"));
         await_blocked(&mut control, 1);
         // What was given wakes nobody, nor what is acknowledged.
         control.run("XACK s g 1");
         control.run("XADD other 5 n 5");
-        assert_eq!(second.reply(), given("other", "5-0", "5"));
+        assert_eq!(second.reply(), entry_reply("other", "5-0", "5"));
         // Who waits was seen, whether or not there was anything.
         let consumers = control.run("XINFO CONSUMERS s g");
         assert_eq!(consumers.elements().len(), 2);
         // What is there already is read at once, and what was read before does not wait.
         control.run("XADD s 2 n 2");
-        assert_eq!(first.run(&read("g", "one")), given("s", "2-0", "2"));
+        assert_eq!(first.run(&read("g", "one")), entry_reply("s", "2-0", "2"));
         let again = first.run("XREADGROUP GROUP g one BLOCK 0 STREAMS s 0");
-        assert_eq!(again, given("s", "2-0", "2"));
+        assert_eq!(again, entry_reply("s", "2-0", "2"));
         // Several at once go to the first who comes to it; the others wait on.
-        let mut third = waiting(&server, &mut control, &read("g", "three"), 1);
-        let mut fourth = waiting(&server, &mut control, &read("g", "four"), 2);
+        let mut third = blocked_client(&server, &mut control, &read("g", "three"), 1);
+        let mut fourth = blocked_client(&server, &mut control, &read("g", "four"), 2);
         for line in ["MULTI", "XADD s 3 n 3", "XADD s 4 n 4", "EXEC"] {
             control.run(line);
         }
@@ -58,15 +58,15 @@ fn each_entry_goes_to_who_waits_longest() {
         assert_eq!(both.elements()[0].elements()[1].elements().len(), 2);
         await_blocked(&mut control, 1);
         control.run("XADD s 5 n 5");
-        assert_eq!(fourth.reply(), given("s", "5-0", "5"));
+        assert_eq!(fourth.reply(), entry_reply("s", "5-0", "5"));
     });
 }
 
 #[test]
-fn who_waits_hears_that_the_group_is_gone() {
-    on_each(|server| {
-        let mut control = server.wire();
-        for ends in [
+fn deleting_the_group_or_stream_unblocks_with_nogroup() {
+    for_each_core_count(|server| {
+        let mut control = server.client();
+        for commands in [
             &["DEL s"][..],
             &["XGROUP DESTROY s g"],
             &["PEXPIRE s 1"],
@@ -77,35 +77,35 @@ fn who_waits_hears_that_the_group_is_gone() {
             control.run("FLUSHALL");
             control.run("XGROUP CREATE s g $ MKSTREAM");
             let request = "XREADGROUP GROUP g one BLOCK 0 STREAMS s >";
-            let mut waiter = waiting(&server, &mut control, request, 1);
-            for line in ends {
+            let mut waiter = blocked_client(&server, &mut control, request, 1);
+            for line in commands {
                 control.run(line);
             }
             let reply = waiter.reply();
-            let begin = "NOGROUP No such key 's' or consumer group 'g'";
-            assert!(reply.is_error(begin), "{ends:?}: {reply:?}");
+            let prefix = "NOGROUP No such key 's' or consumer group 'g'";
+            assert!(reply.is_error(prefix), "{commands:?}: {reply:?}");
         }
     });
 }
 
 /// What another consumer has left for long enough comes to who waits, though nobody touches the stream.
 #[test]
-fn who_claims_waits_for_what_is_left() {
-    on_each(|server| {
-        let mut control = server.wire();
+fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
+    for_each_core_count(|server| {
+        let mut control = server.client();
         for key in ["s", "other"] {
             control.run(&format!("XADD {key} 1 n 1"));
             control.run(&format!("XGROUP CREATE {key} g 0"));
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         control.run("XREADGROUP GROUP g one STREAMS s other > >");
         let claim = |consumer: &str, ms: u64| {
             format!("XREADGROUP GROUP g {consumer} BLOCK 0 CLAIM {ms} STREAMS s >")
         };
-        let mut slow = waiting(&server, &mut control, &claim("two", 60_000), 1);
-        let mut quick = waiting(&server, &mut control, &claim("three", 300), 2);
+        let mut slow = blocked_client(&server, &mut control, &claim("two", 60_000), 1);
+        let mut quick = blocked_client(&server, &mut control, &claim("three", 300), 2);
         let reply = quick.reply();
-        let waited = begun.elapsed().as_millis();
+        let waited = started.elapsed().as_millis();
         // The server counts in whole milliseconds.
         assert!(waited + 1 >= 300, "{waited} ms");
         let entry = reply.elements()[0].elements()[1].elements()[0].elements();

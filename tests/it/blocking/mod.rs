@@ -1,33 +1,38 @@
 //! Commands that wait for a key, with several clients on one node.
 
-mod endings;
+mod cancellation;
 mod groups;
-mod orders;
-mod releases;
+mod ordering;
+mod ready_keys;
 mod streams;
-mod wakes;
+mod unblocking;
 
-use crate::kit::{Server, Value, Wire, bulk, eventually, field};
+use crate::kit::{Server, TestClient, Value, bulk, eventually, field};
 
 /// A value of INFO's section on clients.
-fn number(wire: &mut Wire, name: &str) -> u64 {
-    let info = wire.run("INFO clients").text();
+fn clients_stat(client: &mut TestClient, name: &str) -> u64 {
+    let info = client.run("INFO clients").text();
     field(&info, name).expect(name).parse().unwrap()
 }
 
 /// Waits until so many clients wait.
-fn await_blocked(wire: &mut Wire, count: u64) {
+fn await_blocked(client: &mut TestClient, count: u64) {
     eventually(&format!("{count} clients wait"), || {
-        number(wire, "blocked_clients") == count
+        clients_stat(client, "blocked_clients") == count
     });
 }
 
 /// A client that has sent this and waits, the `count`th of all.
-fn waiting(server: &Server, control: &mut Wire, request: &str, count: u64) -> Wire {
-    let mut wire = server.wire();
-    wire.send(format!("{request}\r\n"));
+fn blocked_client(
+    server: &Server,
+    control: &mut TestClient,
+    request: &str,
+    count: u64,
+) -> TestClient {
+    let mut client = server.client();
+    client.send(format!("{request}\r\n"));
     await_blocked(control, count);
-    wire
+    client
 }
 
 /// What pops answer: the key, and what came of it.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::kit::{Server, on_each};
+use crate::kit::{Server, for_each_core_count};
 
 use super::run;
 
@@ -33,26 +33,26 @@ fn benchmark(server: &Server, args: &[&str]) {
     let port = server.port().to_string();
     let mut all: Vec<String> = ["-p", &port, "-q"].map(String::from).into();
     all.extend(args.iter().map(ToString::to_string));
-    let said = run(Path::new("redis-benchmark"), &all, None);
+    let output = run(Path::new("redis-benchmark"), &all, None);
     for name in SUITE {
-        let line = said
+        let line = output
             .split(['\r', '\n'])
             .rev()
             .find(|line| line.trim_start().starts_with(name));
-        let line = line.unwrap_or_else(|| panic!("{name} is missing in {said}"));
+        let line = line.unwrap_or_else(|| panic!("{name} is missing in {output}"));
         assert!(line.contains("requests per second"), "{line}");
     }
-    assert!(!said.to_lowercase().contains("error"), "{said}");
+    assert!(!output.to_lowercase().contains("error"), "{output}");
 }
 
 #[test]
-fn redis_benchmark_one_by_one() {
-    on_each(|server| benchmark(&server, &["-n", "2000", "-c", "50", "-P", "1"]));
+fn redis_benchmark_without_pipelining() {
+    for_each_core_count(|server| benchmark(&server, &["-n", "2000", "-c", "50", "-P", "1"]));
 }
 
 #[test]
 fn redis_benchmark_in_pipelines_of_16() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         benchmark(
             &server,
             &["-n", "4000", "-c", "50", "-P", "16", "-r", "1000"],
@@ -62,7 +62,7 @@ fn redis_benchmark_in_pipelines_of_16() {
 
 #[test]
 fn redis_benchmark_in_pipelines_of_64() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         benchmark(
             &server,
             &["-n", "8000", "-c", "20", "-P", "64", "-r", "1000"],
@@ -72,5 +72,5 @@ fn redis_benchmark_in_pipelines_of_64() {
 
 #[test]
 fn redis_benchmark_with_a_thousand_clients() {
-    on_each(|server| benchmark(&server, &["-n", "3000", "-c", "1000", "-P", "1"]));
+    for_each_core_count(|server| benchmark(&server, &["-n", "3000", "-c", "1000", "-P", "1"]));
 }

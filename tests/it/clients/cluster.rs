@@ -2,30 +2,30 @@
 
 use std::path::Path;
 
-use crate::kit::{Server, on_each};
+use crate::kit::{Server, for_each_core_count};
 
-use super::{program, python, run, run_script};
+use super::{python, run, run_script, timed_command};
 
 #[test]
 fn redis_py_cluster() {
-    on_each(|server| run_script(&python(), "redis_py_cluster.py", &server));
+    for_each_core_count(|server| run_script(&python(), "redis_py_cluster.py", &server));
 }
 
 #[test]
 fn ioredis_cluster() {
-    on_each(|server| run_script(Path::new("node"), "ioredis_cluster.js", &server));
+    for_each_core_count(|server| run_script(Path::new("node"), "ioredis_cluster.js", &server));
 }
 
 #[test]
 fn node_redis_cluster() {
-    on_each(|server| run_script(Path::new("node"), "node_redis_cluster.js", &server));
+    for_each_core_count(|server| run_script(Path::new("node"), "node_redis_cluster.js", &server));
 }
 
 #[test]
-fn redis_cli_follows_a_cluster() {
-    on_each(|server| {
+fn redis_cli_cluster_commands_work() {
+    for_each_core_count(|server| {
         // It manages what says that it is a cluster.
-        server.wire().run("CONFIG SET follower-mode redirect");
+        server.client().run("CONFIG SET follower-mode redirect");
         let port = server.port().to_string();
         let cli = |words: &[&str]| {
             let mut all = ["-c", "-p", &port].map(String::from).to_vec();
@@ -35,8 +35,8 @@ fn redis_cli_follows_a_cluster() {
         assert_eq!(cli(&["SET", "foo", "1"]), "OK\n");
         assert_eq!(cli(&["MGET", "foo", "bar"]), "1\n\n");
         let address = format!("127.0.0.1:{port}");
-        let shown = cli(&["--cluster", "info", &address]);
-        assert!(shown.contains("[OK] 1 keys in 1 masters."), "{shown}");
+        let info = cli(&["--cluster", "info", &address]);
+        assert!(info.contains("[OK] 1 keys in 1 masters."), "{info}");
         let checked = cli(&["--cluster", "check", &address]);
         assert!(
             checked.contains("[OK] All 16384 slots covered."),
@@ -53,15 +53,15 @@ fn redis_cli_follows_a_cluster() {
 fn redis_benchmark_reads_the_cluster() {
     let server = Server::start(1, &[]);
     let port = server.port().to_string();
-    let output = program(Path::new("redis-benchmark"))
+    let output = timed_command(Path::new("redis-benchmark"))
         .args(["--cluster", "-p", &port])
         .args(["-n", "1000", "-c", "10", "-q", "-t", "set,get"])
         .output()
         .expect("coreutils' timeout runs");
-    let said =
+    let text =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let said = said.concat();
-    let refused = said.contains("Invalid cluster: 1 node(s).");
-    let ran = said.contains("Cluster has 1 ") && said.contains("requests per second");
-    assert!(refused || ran, "{said}");
+    let text = text.concat();
+    let refused = text.contains("Invalid cluster: 1 node(s).");
+    let ran = text.contains("Cluster has 1 ") && text.contains("requests per second");
+    assert!(refused || ran, "{text}");
 }

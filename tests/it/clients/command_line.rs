@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use crate::kit::{Server, command, integer, on_each};
+use crate::kit::{Server, command, for_each_core_count, integer};
 
 use super::run;
 
@@ -14,8 +14,8 @@ fn cli(server: &Server, args: &[&str], input: Option<PathBuf>) -> String {
 }
 
 #[test]
-fn redis_cli_types_and_reads() {
-    on_each(|server| {
+fn redis_cli_runs_common_commands() {
+    for_each_core_count(|server| {
         assert_eq!(cli(&server, &["PING"], None), "PONG\n");
         assert_eq!(cli(&server, &["-3", "PING"], None), "PONG\n");
         assert_eq!(cli(&server, &["SET", "a", "with blanks"], None), "OK\n");
@@ -52,7 +52,7 @@ fn redis_cli_types_and_reads() {
 #[test]
 fn redis_cli_pipes_commands_in() {
     const COUNT: usize = 100_000;
-    on_each(|server| {
+    for_each_core_count(|server| {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("commands");
         let mut file = std::io::BufWriter::new(std::fs::File::create(&path).unwrap());
@@ -65,21 +65,21 @@ fn redis_cli_pipes_commands_in() {
             }
         }
         drop(file);
-        let said = cli(&server, &["--pipe"], Some(path));
+        let output = cli(&server, &["--pipe"], Some(path));
         assert!(
-            said.contains(&format!("errors: 0, replies: {COUNT}")),
-            "{said}"
+            output.contains(&format!("errors: 0, replies: {COUNT}")),
+            "{output}"
         );
-        let mut wire = server.wire();
-        assert_eq!(wire.run("DBSIZE"), integer(COUNT as i64));
-        assert_eq!(wire.run("GET mass:99999").text(), "99999");
-        assert_eq!(wire.run("GET inline:99900").text(), "in line");
+        let mut client = server.client();
+        assert_eq!(client.run("DBSIZE"), integer(COUNT as i64));
+        assert_eq!(client.run("GET mass:99999").text(), "99999");
+        assert_eq!(client.run("GET inline:99900").text(), "in line");
     });
 }
 
 #[test]
 fn redis_cli_sends_a_large_value() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("value");
         let value: Vec<u8> = (0..20_000_000u32)

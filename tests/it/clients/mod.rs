@@ -7,21 +7,21 @@ mod benchmark;
 mod cluster;
 mod command_line;
 mod redis_rs;
-mod secured;
 pub mod split;
+mod tls;
 mod users;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use crate::kit::{Cluster, Server, on_each};
+use crate::kit::{Cluster, Server, for_each_core_count};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// A program that may take five minutes; it ends by itself, should its test be ended before it.
-pub fn program(name: &Path) -> Command {
+pub fn timed_command(name: &Path) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", "300"]).arg(name);
     command
@@ -36,7 +36,7 @@ pub fn run(name: &Path, args: &[String], input: Option<PathBuf>) -> String {
         Some(path) => Stdio::from(std::fs::File::open(path).unwrap()),
         None => Stdio::null(),
     };
-    let output = program(name).args(args).stdin(stdin).output();
+    let output = timed_command(name).args(args).stdin(stdin).output();
     let Output {
         status,
         stdout,
@@ -60,42 +60,42 @@ pub fn python() -> PathBuf {
 fn run_script(interpreter: &Path, script: &str, server: &Server) {
     let path = root().join("tests/it/clients").join(script);
     let args = [path.display().to_string(), server.port().to_string()];
-    let said = run(interpreter, &args, None);
-    assert!(said.contains("all well"), "{said}");
+    let output = run(interpreter, &args, None);
+    assert!(output.contains("all well"), "{output}");
 }
 
 #[test]
 fn redis_py() {
-    on_each(|server| run_script(&python(), "redis_py.py", &server));
+    for_each_core_count(|server| run_script(&python(), "redis_py.py", &server));
 }
 
 #[test]
-fn redis_py_caches() {
-    on_each(|server| run_script(&python(), "redis_py_cache.py", &server));
+fn redis_py_client_side_caching() {
+    for_each_core_count(|server| run_script(&python(), "redis_py_cache.py", &server));
 }
 
 #[test]
-fn redis_py_caches_through_a_follower() {
-    let mut cluster = Cluster::together(3, 2, &[]);
-    cluster.begin(3);
+fn redis_py_client_side_caching_through_a_follower() {
+    let mut cluster = Cluster::on_loopback(3, 2, &[]);
+    cluster.bootstrap(3);
     let ports = [cluster.follower(), cluster.leader()].map(|node| {
         let address = cluster.address(node);
         address.rsplit(':').next().unwrap().to_string()
     });
-    let mut command = program(&python());
+    let mut command = timed_command(&python());
     command.arg(root().join("tests/it/clients/redis_py_cache.py"));
-    cluster.beside(0, command.args(ports));
+    cluster.set_namespace(0, command.args(ports));
     let output = command.output().expect("Python starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
 }
 
 #[test]
 fn ioredis() {
-    on_each(|server| run_script(Path::new("node"), "ioredis.js", &server));
+    for_each_core_count(|server| run_script(Path::new("node"), "ioredis.js", &server));
 }
 
 #[test]
 fn node_redis() {
-    on_each(|server| run_script(Path::new("node"), "node_redis.js", &server));
+    for_each_core_count(|server| run_script(Path::new("node"), "node_redis.js", &server));
 }

@@ -7,11 +7,11 @@ use redis::streams::{
     StreamClaimReply, StreamInfoGroupsReply, StreamPendingReply, StreamReadOptions, StreamReadReply,
 };
 
-use crate::kit::on_each;
+use crate::kit::for_each_core_count;
 
 #[test]
 fn redis_rs() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         let mut r = server.redis();
         let _: () = r.set("a", 1).unwrap();
         assert_eq!(r.get::<_, i64>("a").unwrap(), 1);
@@ -53,7 +53,7 @@ fn redis_rs() {
 /// A worker of a group, as the crate's documentation has it.
 #[test]
 fn redis_rs_streams() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         let mut r = server.redis();
         let _: () = r.xgroup_create_mkstream("jobs", "workers", "0").unwrap();
         let first: String = r.xadd("jobs", "*", &[("n", "1")]).unwrap();
@@ -85,7 +85,7 @@ fn redis_rs_streams() {
 
 #[test]
 fn redis_rs_optimistic_transactions() {
-    on_each(|server| {
+    for_each_core_count(|server| {
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {

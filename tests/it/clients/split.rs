@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use crate::kit::{Cluster, Script, ok};
 
-use super::{program, python, root};
+use super::{python, root, timed_command};
 
 /// BullMQ's prefix. Its slot, 12182, goes to the new group.
 const PREFIX: &str = "{foo}";
 
 /// How long the clients go on after the split.
-const AFTERWARDS: Duration = Duration::from_secs(2);
+const RUN_AFTER_SPLIT: Duration = Duration::from_secs(2);
 
 /// Starts the nodes from `first` on as learners of node 0's group.
 pub fn join_learners(cluster: &mut Cluster, first: usize) {
@@ -28,7 +28,7 @@ pub fn split(cluster: &Cluster, first: usize) {
         .collect();
     let command = format!("RAFT SPLIT {} SLOT 8192 FORCE", learners.join(" "));
     cluster.await_some("the split", |cluster| {
-        let reply = cluster.ask(cluster.leader(), &command);
+        let reply = cluster.try_run(cluster.leader(), &command);
         if reply != Some(ok()) {
             eprintln!("{command}: {reply:?}");
             std::thread::sleep(Duration::from_millis(250));
@@ -43,7 +43,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
     let size = format!("cluster_size:{count}\r");
     for node in 0..cluster.count() {
         cluster.await_some("all groups serve", |cluster| {
-            let info = cluster.ask(node, "CLUSTER INFO")?;
+            let info = cluster.try_run(node, "CLUSTER INFO")?;
             let info = (!info.is_error("")).then(|| info.text())?;
             (info.contains("cluster_state:ok") && info.contains(&size)).then_some(())
         });
@@ -52,14 +52,14 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
 
 #[test]
 fn cluster_clients_and_bullmq_run_through_a_split() {
-    let mut cluster = Cluster::together(6, 1, &["--follower-mode", "redirect"]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(6, 1, &["--follower-mode", "redirect"]);
+    cluster.bootstrap(3);
     join_learners(&mut cluster, 3);
     let address = cluster.address(0);
     let start = |(interpreter, script): (&Path, &str)| {
-        let mut command = program(interpreter);
+        let mut command = timed_command(interpreter);
         command.arg(root().join("tests/it").join(script));
-        cluster.beside(0, command.args([&address, PREFIX]));
+        cluster.set_namespace(0, command.args([&address, PREFIX]));
         Script::start(command)
     };
     let mut scripts = [
@@ -72,24 +72,24 @@ fn cluster_clients_and_bullmq_run_through_a_split() {
         assert_eq!(script.line(), "running");
     }
     split(&cluster, 3);
-    std::thread::sleep(AFTERWARDS);
+    std::thread::sleep(RUN_AFTER_SPLIT);
     for script in &mut scripts {
-        script.tell("stop");
+        script.send_line("stop");
     }
     for script in &mut scripts {
         assert_eq!(script.line(), "all well");
     }
 
-    let mut check = program(Path::new("redis-cli"));
-    cluster.beside(0, check.args(["--cluster", "check", &address]));
+    let mut check = timed_command(Path::new("redis-cli"));
+    cluster.set_namespace(0, check.args(["--cluster", "check", &address]));
     let output = check.output().expect("coreutils' timeout runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{stdout}");
     for line in [
         "keys in 2 masters.",
         "[OK] All nodes agree about slots configuration.",
         "[OK] All 16384 slots covered.",
     ] {
-        assert!(said.contains(line), "{said}");
+        assert!(stdout.contains(line), "{stdout}");
     }
 }

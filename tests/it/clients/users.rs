@@ -4,14 +4,14 @@ use std::path::Path;
 
 use redis::Commands;
 
-use crate::kit::on_each;
+use crate::kit::for_each_core_count;
 
 use super::{python, run, run_script};
 
 #[test]
 fn clients_log_in() {
-    on_each(|server| {
-        let mut wire = server.wire();
+    for_each_core_count(|server| {
+        let mut wire = server.client();
         wire.run("ACL SETUSER alice on >secret ~a* &* +@all -@dangerous");
         wire.run("CONFIG SET requirepass main");
         run_script(&python(), "users.py", &server);
@@ -46,8 +46,8 @@ fn clients_log_in() {
         assert_eq!(error.code(), Some("NOPERM"));
         assert!(connect("alice:wrong@").is_err());
         assert!(connect(":main@").unwrap().get::<_, i64>("a").is_ok());
-        let nobody = connect("").and_then(|mut other| other.get::<_, i64>("a"));
-        assert_eq!(nobody.unwrap_err().code(), Some("NOAUTH"));
+        let unauthenticated = connect("").and_then(|mut other| other.get::<_, i64>("a"));
+        assert_eq!(unauthenticated.unwrap_err().code(), Some("NOAUTH"));
         wire.run("CONFIG SET requirepass ''");
     });
 }

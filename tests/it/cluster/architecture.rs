@@ -6,25 +6,25 @@ const OTHER: (&str, &str) = ("QUORATE_ARCHITECTURE", "vax");
 
 #[test]
 fn a_node_of_another_architecture_is_refused_and_a_witness_is_not() {
-    let mut cluster = Cluster::together(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
     cluster.start_with(1, &[&args[..], &["--witness", "yes"]].concat(), Some(OTHER));
     eventually("a write is acknowledged", || {
-        cluster.ask(0, "SET a 1") == Some(ok())
+        cluster.try_run(0, "SET a 1") == Some(ok())
     });
 
     let address = cluster.address(0);
     cluster.start_with(2, &["--join", &address], Some(OTHER));
     for node in [0, 2] {
         cluster.await_some("the refusal is logged", |cluster| {
-            let said = cluster.said(node);
-            let is_told = said.contains("a node on vax cannot connect to one on ")
-                && said.contains("only within one CPU architecture");
-            is_told.then_some(())
+            let output = cluster.output(node);
+            let is_logged = output.contains("a node on vax cannot connect to one on ")
+                && output.contains("only within one CPU architecture");
+            is_logged.then_some(())
         });
     }
-    let members = cluster.connect(0).ask("RAFT PEERS");
+    let members = cluster.connect(0).run("RAFT PEERS");
     assert_eq!(members.elements().len(), 2);
 }

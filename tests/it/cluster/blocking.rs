@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use super::client::Run;
 use super::queues;
-use crate::kit::{Cluster, Connection, SMALL, Value, bulk, eventually, field, integer, ok};
+use crate::kit::{Cluster, Connection, SMALL_LOG, Value, bulk, eventually, field, integer, ok};
 
 /// Waits until so many clients of a node wait.
 fn await_blocked(cluster: &Cluster, node: usize, count: u64) {
     let mut control = cluster.connect(node);
     eventually(&format!("{count} wait on node {node}"), || {
-        let info = control.ask("INFO clients").text();
+        let info = control.run("INFO clients").text();
         field(&info, "blocked_clients") == Some(&count.to_string())
     });
 }
 
 /// A client of a node that has sent this and waits, the `count`th there.
-fn waiting(cluster: &Cluster, node: usize, request: &str, count: u64) -> Connection {
+fn blocked_client(cluster: &Cluster, node: usize, request: &str, count: u64) -> Connection {
     let mut connection = cluster.connect(node);
     let sent = connection.send(format!("{request}\r\n").as_bytes());
     sent.expect("the node reads");
@@ -32,31 +32,31 @@ fn popped(key: &str, element: &str) -> Value {
 #[test]
 fn every_node_serves_its_waiters() {
     for cores in [1, 4] {
-        let mut cluster = Cluster::together(3, cores, &[]);
-        cluster.begin(3);
+        let mut cluster = Cluster::on_loopback(3, cores, &[]);
+        cluster.bootstrap(3);
         for push_at in 0..3 {
             let mut waiters: Vec<Connection> = (0..3)
-                .map(|node| waiting(&cluster, node, "BLPOP q other 0", 1))
+                .map(|node| blocked_client(&cluster, node, "BLPOP q other 0", 1))
                 .collect();
             let mut pusher = cluster.connect(push_at);
-            pusher.ask("RPUSH q 1 2 3 4");
+            pusher.run("RPUSH q 1 2 3 4");
             let mut seen: Vec<Value> = Vec::new();
             seen.extend(waiters.iter_mut().map(|one| one.reply().unwrap()));
             seen.sort_by_key(|reply| reply.elements()[1].text());
             assert_eq!(seen, ["1", "2", "3"].map(|one| popped("q", one)));
-            assert_eq!(pusher.ask("LPOP q"), bulk("4"));
+            assert_eq!(pusher.run("LPOP q"), bulk("4"));
         }
         // Among the clients of one node nobody can tell it from Redis.
         for node in 0..3 {
             let mut movers: Vec<Connection> = (0..5)
                 .map(|n| {
                     let request = format!("BLMOVE link:{n} link:{} LEFT LEFT 0", n + 1);
-                    waiting(&cluster, node, &request, n + 1)
+                    blocked_client(&cluster, node, &request, n + 1)
                 })
                 .collect();
             let mut pusher = cluster.connect(node);
-            assert_eq!(pusher.ask("LPUSH link:0 x"), integer(1));
-            assert_eq!(pusher.ask("LLEN link:5"), integer(node as i64 + 1));
+            assert_eq!(pusher.run("LPUSH link:0 x"), integer(1));
+            assert_eq!(pusher.run("LLEN link:5"), integer(node as i64 + 1));
             movers
                 .iter_mut()
                 .for_each(|one| assert_eq!(one.reply().unwrap(), bulk("x")));
@@ -66,21 +66,25 @@ fn every_node_serves_its_waiters() {
 
 /// What is lost was on its way to somebody who did not hear of it: on the node that dies, one each.
 #[test]
-fn workers_outlive_a_leader() {
+fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
     let mut cluster = Cluster::of_three(&[]);
-    let run = Run::begin();
+    let run = Run::start();
     let leader = cluster.leader();
-    let (stay, die) = std::thread::scope(|scope| {
-        let entrances: Vec<_> = (0..3).map(|node| cluster.entrance(node)).collect();
-        let (mut stay, mut die) = (Vec::new(), Vec::new());
-        for (node, entrance) in entrances.into_iter().enumerate() {
-            let running = if node == leader { &mut die } else { &mut stay };
+    let (on_followers, on_leader) = std::thread::scope(|scope| {
+        let endpoints: Vec<_> = (0..3).map(|node| cluster.endpoint(node)).collect();
+        let (mut on_followers, mut on_leader) = (Vec::new(), Vec::new());
+        for (node, endpoint) in endpoints.into_iter().enumerate() {
+            let running = if node == leader {
+                &mut on_leader
+            } else {
+                &mut on_followers
+            };
             let (run, pause) = (&run, Duration::from_millis(2));
             for number in 0..4 {
-                let (entrance, number) = (entrance.clone(), (node * 8 + number) as u64);
+                let (endpoint, number) = (endpoint.clone(), (node * 8 + number) as u64);
                 running.push(scope.spawn(move || match number % 4 {
-                    0 => queues::push(entrance, number, pause, run),
-                    _ => queues::pop(entrance, number, run),
+                    0 => queues::push(endpoint, number, pause, run),
+                    _ => queues::pop(endpoint, number, run),
                 }));
             }
         }
@@ -92,96 +96,97 @@ fn workers_outlive_a_leader() {
         eventually("they work on", || {
             run.done.load(Ordering::Relaxed) > before + 500
         });
-        run.ending.store(true, Ordering::SeqCst);
-        let join = |all: Vec<std::thread::ScopedJoinHandle<'_, queues::Work>>| -> Vec<_> {
+        run.stopping.store(true, Ordering::SeqCst);
+        let join = |all: Vec<std::thread::ScopedJoinHandle<'_, queues::QueueHistory>>| -> Vec<_> {
             all.into_iter().map(|one| one.join().unwrap()).collect()
         };
-        (join(stay), join(die))
+        (join(on_followers), join(on_leader))
     });
-    let unheard = |of: &[queues::Work]| of.iter().map(|one| one.unheard).sum::<usize>();
-    let (on_those_that_stay, on_the_dead) = (unheard(&stay), unheard(&die));
-    let all: Vec<queues::Work> = stay.into_iter().chain(die).collect();
+    let in_doubt =
+        |logs: &[queues::QueueHistory]| logs.iter().map(|one| one.pops_in_doubt).sum::<usize>();
+    let (follower_in_doubt, leader_in_doubt) = (in_doubt(&on_followers), in_doubt(&on_leader));
+    let all: Vec<queues::QueueHistory> = on_followers.into_iter().chain(on_leader).collect();
     let (lost, popped) = queues::count_lost(&all, &cluster);
-    eprintln!("{popped} popped, {lost} lost, {on_the_dead} on their way to the dead");
-    let unheard = on_the_dead + on_those_that_stay;
-    assert!(lost <= unheard, "{lost} lost, {unheard} unheard");
+    eprintln!("{popped} popped, {lost} lost, {leader_in_doubt} on their way to the dead");
+    let in_doubt = leader_in_doubt + follower_in_doubt;
+    assert!(lost <= in_doubt, "{lost} lost, {in_doubt} unheard");
     assert!(popped > 100, "{popped}");
 }
 
 /// A node that is given another's checkpoint sees what its waiters wait for, though nobody pushed here.
 #[test]
-fn a_checkpoint_serves_who_waits() {
+fn installing_a_checkpoint_unblocks_waiters() {
     for cores in [1, 3] {
-        let Some(mut cluster) = Cluster::apart(3, cores, &SMALL) else {
+        let Some(mut cluster) = Cluster::with_network(3, cores, &SMALL_LOG) else {
             return;
         };
-        cluster.begin(3);
-        let (leader, behind) = (cluster.leader(), cluster.follower());
-        let mut waiter = waiting(&cluster, behind, "BLPOP none q 0", 1);
-        let mut other = waiting(&cluster, behind, "BLPOP none 0", 2);
-        cluster.network().isolate(behind);
+        cluster.bootstrap(3);
+        let (leader, lagging) = (cluster.leader(), cluster.follower());
+        let mut waiter = blocked_client(&cluster, lagging, "BLPOP none q 0", 1);
+        let mut other = blocked_client(&cluster, lagging, "BLPOP none 0", 2);
+        cluster.network().isolate(lagging);
         let mut pusher = cluster.connect(leader);
-        assert_eq!(pusher.ask("RPUSH q x"), integer(1));
+        assert_eq!(pusher.run("RPUSH q x"), integer(1));
         let pushed = cluster.number(leader, "raft_last_index");
         let filler = "x".repeat(100_000);
         cluster.await_some("a log without its beginning", |cluster| {
             for n in 0..10 {
-                cluster.ask(leader, &format!("SET filler:{n} {filler}"))?;
+                cluster.try_run(leader, &format!("SET filler:{n} {filler}"))?;
             }
-            cluster.ask(leader, "RAFT SNAPSHOT")?;
+            cluster.try_run(leader, "RAFT SNAPSHOT")?;
             (cluster.number(leader, "raft_purged_index") > pushed).then_some(())
         });
         cluster.network().heal();
         assert_eq!(waiter.reply().unwrap(), popped("q", "x"));
         let replaced = "installed a checkpoint from another node";
         assert!(
-            cluster.said(behind).contains(replaced),
+            cluster.output(lagging).contains(replaced),
             "it was not behind enough"
         );
-        pusher.ask("RPUSH none y");
+        pusher.run("RPUSH none y");
         assert_eq!(other.reply().unwrap(), popped("none", "y"));
     }
 }
 
 #[test]
-fn a_follower_that_redirects_does_so_with_those_who_would_wait() {
+fn a_redirecting_follower_redirects_blocking_commands() {
     let cluster = Cluster::of_three(&["--follower-mode", "redirect"]);
     let mut connection = cluster.connect(cluster.follower());
-    assert!(connection.ask("BLPOP q 0").is_error("MOVED "));
-    assert!(connection.ask("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
+    assert!(connection.run("BLPOP q 0").is_error("MOVED "));
+    assert!(connection.run("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
 }
 
 /// What is popped for a waiter has the waiter's level.
 #[test]
-fn a_waiter_at_all_waits_for_every_voter() {
+fn a_waiter_with_durability_all_waits_for_every_voter() {
     let mut cluster = Cluster::of_three(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for node in [leader, follower] {
         for request in ["BLPOP q 0", "BLPOP none 0.01\r\nBLPOP none q 0"] {
             let mut waiter = cluster.connect(node);
-            assert_eq!(waiter.ask("CLIENT DURABILITY all"), ok());
+            assert_eq!(waiter.run("CLIENT DURABILITY all"), ok());
             waiter.send(format!("{request}\r\n").as_bytes()).unwrap();
             if request.contains("none") {
                 assert_eq!(waiter.reply().unwrap(), Value::Nil);
             }
             await_blocked(&cluster, node, 1);
             let mut pusher = cluster.connect(node);
-            assert_eq!(pusher.ask("RPUSH q x"), integer(1));
+            assert_eq!(pusher.run("RPUSH q x"), integer(1));
             assert_eq!(waiter.reply().unwrap(), popped("q", "x"));
-            assert_eq!(waiter.ask("WAIT 2 10000"), integer(2));
+            assert_eq!(waiter.run("WAIT 2 10000"), integer(2));
         }
     }
     let mut waiter = cluster.connect(leader);
-    assert_eq!(waiter.ask("CLIENT DURABILITY all"), ok());
+    assert_eq!(waiter.run("CLIENT DURABILITY all"), ok());
     waiter.send(b"BLPOP q 0\r\n").unwrap();
     await_blocked(&cluster, leader, 1);
     cluster.kill(follower);
     cluster.await_some("a voter that is missed", |cluster| {
-        let reply = cluster.ask(leader, "WITH DURABILITY all SET k v")?;
+        let reply = cluster.try_run(leader, "WITH DURABILITY all SET k v")?;
         reply.is_error("NOREPLICAS").then_some(())
     });
     let mut pusher = cluster.connect(leader);
-    assert_eq!(pusher.ask("RPUSH q x"), integer(1));
+    assert_eq!(pusher.run("RPUSH q x"), integer(1));
     assert!(waiter.reply().unwrap().is_error("NOREPLICAS"));
-    assert_eq!(pusher.ask("LPOP q"), bulk("x"));
+    assert_eq!(pusher.run("LPOP q"), bulk("x"));
 }

@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::kit::{Connection, Entrance, Value};
+use crate::kit::{Connection, NodeEndpoint, Value};
 
 /// Longest that a reply is waited for: above any deadline of a node.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Pause before it tries again to be served.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// What became of a request.
 #[derive(Debug)]
@@ -23,18 +23,18 @@ pub enum Outcome {
 
 /// What all clients share: when it is over, and what is counted.
 pub struct Run {
-    pub begun: Instant,
-    pub ending: AtomicBool,
+    pub started: Instant,
+    pub stopping: AtomicBool,
     pub done: AtomicU64,
     pub refused: AtomicU64,
     pub unknown: AtomicU64,
 }
 
 impl Run {
-    pub fn begin() -> Run {
+    pub fn start() -> Run {
         Run {
-            begun: Instant::now(),
-            ending: AtomicBool::new(false),
+            started: Instant::now(),
+            stopping: AtomicBool::new(false),
             done: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
@@ -42,7 +42,7 @@ impl Run {
     }
 
     pub fn is_over(&self) -> bool {
-        self.ending.load(Ordering::SeqCst)
+        self.stopping.load(Ordering::SeqCst)
     }
 
     /// Requests of all clients so far, whatever became of them.
@@ -53,13 +53,13 @@ impl Run {
     }
 
     pub fn now_us(&self) -> i64 {
-        self.begun.elapsed().as_micros() as i64
+        self.started.elapsed().as_micros() as i64
     }
 }
 
 /// A client of one node.
 pub struct Client<'run> {
-    entrance: Entrance,
+    endpoint: NodeEndpoint,
     connection: Option<Connection>,
     run: &'run Run,
     /// When its writes were acknowledged, in microseconds of the run.
@@ -82,9 +82,9 @@ fn outcome_of(text: &str) -> Outcome {
 }
 
 impl<'run> Client<'run> {
-    pub fn of(entrance: Entrance, run: &'run Run) -> Client<'run> {
+    pub fn of(endpoint: NodeEndpoint, run: &'run Run) -> Client<'run> {
         Client {
-            entrance,
+            endpoint,
             connection: None,
             run,
             acknowledged_us: Vec::new(),
@@ -97,22 +97,22 @@ impl<'run> Client<'run> {
             if self.run.is_over() {
                 return false;
             }
-            match self.entrance.open(PATIENCE) {
+            match self.endpoint.open(REPLY_TIMEOUT) {
                 Ok(connection) => self.connection = Some(connection),
-                Err(_) => std::thread::sleep(AGAIN),
+                Err(_) => std::thread::sleep(RETRY_DELAY),
             }
         }
         !self.run.is_over()
     }
 
     /// Lets go of the connection, and of what belongs to it.
-    pub fn forget(&mut self) {
+    pub fn disconnect(&mut self) {
         self.connection = None;
     }
 
     /// Sends requests in one piece, and waits for all replies. The last decides what became of
     /// them: of a transaction it is that of EXEC.
-    pub fn ask(&mut self, lines: &[String]) -> Outcome {
+    pub fn execute(&mut self, lines: &[String]) -> Outcome {
         let outcome = self.exchange(lines);
         let counter = match outcome {
             Outcome::Done(_) => &self.run.done,
@@ -121,13 +121,13 @@ impl<'run> Client<'run> {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         if matches!(outcome, Outcome::Refused) {
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RETRY_DELAY);
         }
         outcome
     }
 
     /// Takes note that a write was acknowledged just now.
-    pub fn acknowledged(&mut self) {
+    pub fn record_ack(&mut self) {
         self.acknowledged_us.push(self.run.now_us());
     }
 

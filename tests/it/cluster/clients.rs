@@ -2,25 +2,25 @@
 
 use std::path::Path;
 
-use crate::clients::{program, python};
+use crate::clients::{python, timed_command};
 use crate::kit::{Cluster, Script, Value, eventually, ok};
 
 /// Starts a script that shows that its client works whenever it is asked.
 fn start(cluster: &Cluster, interpreter: &Path, name: &str) -> Script {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut command = program(interpreter);
+    let mut command = timed_command(interpreter);
     command.arg(root.join("tests/it/cluster").join(name));
     for node in 0..cluster.count() {
         command.arg(port(cluster, node));
     }
     // Where `scripts/install` puts the packages of the scripts beside it.
     command.env("NODE_PATH", root.join("tests/it/clients/node_modules"));
-    cluster.beside(0, &mut command);
+    cluster.set_namespace(0, &mut command);
     Script::start(command)
 }
 
 fn expect_it_works(script: &mut Script) -> String {
-    script.tell("");
+    script.send_line("");
     let line = script.line();
     assert!(line.starts_with("works"), "{line}");
     line
@@ -39,7 +39,7 @@ fn port(cluster: &Cluster, node: usize) -> String {
     address.rsplit(':').next().unwrap_or_default().to_string()
 }
 
-fn follows(interpreter: &Path, name: &str) {
+fn check_follows_leader(interpreter: &Path, name: &str) {
     for mode in ["forward", "redirect"] {
         let mut cluster = Cluster::of_three(&["--follower-mode", mode]);
         let mut script = start(&cluster, interpreter, name);
@@ -55,7 +55,7 @@ fn follows(interpreter: &Path, name: &str) {
         cluster.wait_for_all(3);
         expect_it_works(&mut script);
         let before = cluster.leader();
-        let moved = cluster.ask(before, "RAFT TRANSFER");
+        let moved = cluster.try_run(before, "RAFT TRANSFER");
         assert_eq!(moved, Some(ok()));
         expect_it_works(&mut script);
         if mode == "redirect" {
@@ -66,16 +66,16 @@ fn follows(interpreter: &Path, name: &str) {
 
 #[test]
 fn redis_py_follows_the_leader() {
-    follows(&python(), "follow.py");
+    check_follows_leader(&python(), "follow.py");
 }
 
 #[test]
 fn ioredis_follows_the_leader() {
-    follows(Path::new("node"), "follow.js");
+    check_follows_leader(Path::new("node"), "follow.js");
 }
 
 /// Clients that ask for the leader as they ask Redis' Sentinel. Where it dies, they go on with another.
-fn asks_as_a_sentinel(interpreter: &Path, name: &str) {
+fn check_sentinel_client(interpreter: &Path, name: &str) {
     let mut cluster = Cluster::of_three(&[]);
     let mut script = start(&cluster, interpreter, name);
     let leader = cluster.leader();
@@ -88,25 +88,25 @@ fn asks_as_a_sentinel(interpreter: &Path, name: &str) {
 }
 
 #[test]
-fn redis_py_asks_as_a_sentinel() {
-    asks_as_a_sentinel(&python(), "sentinel.py");
+fn redis_py_finds_the_leader_by_sentinel() {
+    check_sentinel_client(&python(), "sentinel.py");
 }
 
 #[test]
-fn ioredis_asks_as_a_sentinel() {
-    asks_as_a_sentinel(Path::new("node"), "sentinel.js");
+fn ioredis_finds_the_leader_by_sentinel() {
+    check_sentinel_client(Path::new("node"), "sentinel.js");
 }
 
 #[test]
-fn node_redis_asks_as_a_sentinel() {
-    asks_as_a_sentinel(Path::new("node"), "sentinel_node_redis.js");
+fn node_redis_finds_the_leader_by_sentinel() {
+    check_sentinel_client(Path::new("node"), "sentinel_node_redis.js");
 }
 
 /// The ports of the replicas that a node names as they are asked of a Sentinel, and as they are asked of Redis
 /// Cluster.
 fn replicas(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     let replies = ["SENTINEL REPLICAS mymaster", "CLUSTER SLOTS"].map(|line| {
-        let reply = cluster.ask(node, line);
+        let reply = cluster.try_run(node, line);
         reply.expect("a node that answers")
     });
     let text = |fields: &[Value], name: &str| {
@@ -119,29 +119,29 @@ fn replicas(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     [
         usable.map(|fields| text(fields, "port")).collect(),
         listed
-            .map(|place| place.elements()[1].int().to_string())
+            .map(|replica| replica.elements()[1].int().to_string())
             .collect(),
     ]
 }
 
 /// Some clients wait for ever for a node that they are told of.
 #[test]
-fn nobody_is_sent_to_a_node_whose_process_ended() {
+fn a_dead_node_is_not_advertised_to_clients() {
     // No election and no silence that counts, for longer than anything here is waited for.
     let mut cluster = Cluster::of_three(&["--cluster-election-ms", "300000"]);
     cluster.wait_for_all(3);
     let leader = cluster.leader();
-    let [gone, stays] = [1, 2].map(|step| (leader + step) % 3);
-    cluster.kill(gone);
-    for node in [leader, stays] {
+    let [killed, survivor] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.kill(killed);
+    for node in [leader, survivor] {
         eventually("both name the one that is left", || {
-            let left = vec![port(&cluster, stays)];
-            replicas(&cluster, node) == [left.clone(), left]
+            let remaining = vec![port(&cluster, survivor)];
+            replicas(&cluster, node) == [remaining.clone(), remaining]
         });
     }
     cluster.kill(leader);
     eventually("the leader is named as down", || {
-        let master = cluster.ask(stays, "SENTINEL MASTER mymaster");
+        let master = cluster.try_run(survivor, "SENTINEL MASTER mymaster");
         let master = master.expect("a node that answers");
         let mut flags = master.elements().iter().map(Value::text);
         flags.any(|text| text == "master,s_down,o_down")

@@ -28,14 +28,14 @@ fn shifted_clock(folder: &Path, seconds: i64) -> PathBuf {
 }
 
 #[test]
-fn a_follower_with_a_wrong_clock_reads_by_the_leaders() {
+fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
     let folder = tempfile::tempdir().unwrap();
     // A node that loses its leader forgets the skew.
     let args = ["--cluster-election-ms", "2000"];
-    let mut cluster = Cluster::together(3, 1, &args).with_cores(&[1, 1, 3]);
+    let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[1, 1, 3]);
     cluster.start(0, &[]);
     let leader = cluster.address(0);
-    assert_eq!(cluster.connect(0).ask("DEBUG SET-ACTIVE-EXPIRE 0"), ok());
+    assert_eq!(cluster.connect(0).run("DEBUG SET-ACTIVE-EXPIRE 0"), ok());
     for (node, seconds) in [(1, -3600), (2, 3600)] {
         let library = shifted_clock(folder.path(), seconds);
         // Learners, so that the leader stays.
@@ -44,31 +44,31 @@ fn a_follower_with_a_wrong_clock_reads_by_the_leaders() {
         eventually("an idle follower reports its skew", || {
             let skew_ms = cluster.field(node, "raft_clock_skew_ms").parse();
             skew_ms.is_ok_and(|skew_ms: i64| skew_ms.abs_diff(seconds * 1000) < 1000)
-                && cluster.said(node).contains("clock skew detected")
+                && cluster.output(node).contains("clock skew detected")
         });
         let mut follower = cluster.connect(node);
         for key in ["a", "b", "c"] {
-            assert_eq!(follower.ask(&format!("SET {key} v EX 600")), ok());
+            assert_eq!(follower.run(&format!("SET {key} v EX 600")), ok());
         }
-        assert_eq!(follower.ask("SET brief v PX 1"), ok());
+        assert_eq!(follower.run("SET brief v PX 1"), ok());
         eventually("the key is due", || {
-            cluster.ask(0, "GET brief") == Some(Value::Nil)
+            cluster.try_run(0, "GET brief") == Some(Value::Nil)
         });
         for level in ["linearizable", "bounded 60000", "stale"] {
-            assert_eq!(follower.ask(&format!("CLIENT CONSISTENCY {level}")), ok());
+            assert_eq!(follower.run(&format!("CLIENT CONSISTENCY {level}")), ok());
             for key in ["a", "b", "c"] {
-                assert_eq!(follower.ask(&format!("GET {key}")), bulk("v"), "{level}");
+                assert_eq!(follower.run(&format!("GET {key}")), bulk("v"), "{level}");
             }
             assert!(
-                (500..=601).contains(&follower.ask("TTL a").int()),
+                (500..=601).contains(&follower.run("TTL a").int()),
                 "{level}"
             );
-            assert_eq!(follower.ask("EXISTS a b c brief"), integer(3), "{level}");
-            assert_eq!(follower.ask("KEYS *").elements().len(), 3, "{level}");
+            assert_eq!(follower.run("EXISTS a b c brief"), integer(3), "{level}");
+            assert_eq!(follower.run("KEYS *").elements().len(), 3, "{level}");
         }
     }
     let mut status = Command::new(program());
-    cluster.beside(0, status.args(["status", &leader]));
+    cluster.set_namespace(0, status.args(["status", &leader]));
     let status = status.output().unwrap();
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::limits::DIGEST_SWEEP_MS_MIN;
 
-use crate::kit::{Cluster, PATIENCE, SMALL, Volume, bulk, command, ok};
+use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Volume, bulk, command, ok};
 
 /// Moves the log of a running node to `volume`. Its votes stay on a healthy disk.
 fn move_log(cluster: &mut Cluster, node: usize, volume: &Volume) {
@@ -26,7 +26,7 @@ fn move_log(cluster: &mut Cluster, node: usize, volume: &Volume) {
 fn elect(cluster: &Cluster, node: usize) {
     cluster.await_some("the transfer", |cluster| {
         let (leader, id) = (cluster.leader(), cluster.field(node, "raft_node_id"));
-        cluster.ask(leader, &format!("RAFT TRANSFER {id}"));
+        cluster.try_run(leader, &format!("RAFT TRANSFER {id}"));
         (leader == node).then_some(())
     });
 }
@@ -44,32 +44,32 @@ fn await_idle_log(cluster: &Cluster, leader: usize) {
 /// Both followers hold an entry that their logs cannot write, and then hold an election. Their
 /// answers still reach the old leader.
 fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
-    let args = [&SMALL[2..], &["--log-backend", backend]].concat();
-    let mut cluster = Cluster::together(3, 1, &args);
+    let args = [&SMALL_LOG[2..], &["--log-backend", backend]].concat();
+    let mut cluster = Cluster::on_loopback(3, 1, &args);
     let Some(volume) = Volume::mount(256) else {
         return;
     };
-    cluster.begin(3);
+    cluster.bootstrap(3);
     (1..3).for_each(|node| move_log(&mut cluster, node, &volume));
     cluster.wait_for_all(3);
     elect(&cluster, 0);
     // The shutdown marker is cleared seconds after this write, often on the degraded disk.
     cluster.await_some("a write at low", |cluster| {
-        (cluster.ask(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
+        (cluster.try_run(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
     });
     cluster.wait_for_all(3);
     await_idle_log(&cluster, 0);
     degrade(&volume);
-    let mut client = cluster.entrance(0).open(PATIENCE).unwrap();
+    let mut client = cluster.endpoint(0).open(TEST_TIMEOUT).unwrap();
     // Larger than a segment, so that no preallocated space takes it.
     let value = "x".repeat(1_100_000);
     client.send(&command(&["SET", "key", &value])).unwrap();
     cluster.await_some("the followers' appends to wait", |cluster| {
-        let is_waiting = |said: String| {
-            said.contains("disk full: the log is waiting") || said.contains("disk stalled")
+        let is_waiting = |output: String| {
+            output.contains("disk full: the log is waiting") || output.contains("disk stalled")
         };
         (1..3)
-            .all(|node| is_waiting(cluster.said(node)))
+            .all(|node| is_waiting(cluster.output(node)))
             .then_some(())
     });
     cluster.pause(0);
@@ -83,7 +83,7 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     cluster.wait_for_all(3);
     cluster.expect_equal_digests();
     for node in 0..3 {
-        assert!(!cluster.said(node).contains("panicked"));
+        assert!(!cluster.output(node).contains("panicked"));
     }
 }
 
@@ -99,12 +99,12 @@ fn stalled_fjall_logs_acknowledge_nothing_across_an_election() {
 
 #[test]
 fn a_node_with_a_full_disk_votes_serves_and_stops() {
-    let mut cluster = Cluster::together(3, 1, &SMALL[2..]).with_cores(&[1, 1, 3]);
+    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[2..]).with_cores(&[1, 1, 3]);
     let Some(volume) = Volume::mount(64) else {
         return;
     };
     cluster.move_directory(2, &volume.path().join("data"));
-    cluster.begin(3);
+    cluster.bootstrap(3);
     volume.fill();
     // More votes than fit into the last block of the vote store.
     for round in 0..40 {
@@ -113,23 +113,23 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
     cluster.wait_for_all(3);
 
     let large = format!("SET large {}", "x".repeat(1_100_000));
-    assert_eq!(cluster.connect(1).ask(&large), ok());
+    assert_eq!(cluster.connect(1).run(&large), ok());
     cluster.await_some("the log to wait for space", |cluster| {
         cluster
-            .said(2)
+            .output(2)
             .contains("disk full: the log is waiting")
             .then_some(())
     });
     for leader in [0, 1] {
         elect(&cluster, leader);
         cluster.await_some("a write through the full node", |cluster| {
-            (cluster.ask(2, &format!("SET key {leader}"))? == ok()).then_some(())
+            (cluster.try_run(2, &format!("SET key {leader}"))? == ok()).then_some(())
         });
     }
     cluster.stop(2);
     volume.free();
     cluster.start(2, &[]);
     cluster.wait_for_all(3);
-    assert_eq!(cluster.ask(2, "GET key"), Some(bulk("1")));
+    assert_eq!(cluster.try_run(2, "GET key"), Some(bulk("1")));
     cluster.expect_equal_digests();
 }

@@ -3,25 +3,25 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::heartbeats::Over;
-use crate::kit::{Cluster, Entrance, eventually, ok};
+use super::heartbeats::StopOnDrop;
+use crate::kit::{Cluster, NodeEndpoint, eventually, ok};
 
 /// Writers beside each node.
 const WRITERS: usize = 4;
 
 /// Writes without a pause until it is over.
 fn write(
-    entrance: Entrance,
+    endpoint: NodeEndpoint,
     node: usize,
     number: usize,
     acknowledged: &AtomicU64,
-    ending: &AtomicBool,
+    stopping: &AtomicBool,
 ) {
     let mut connection = None;
     let mut step = 0u64;
-    while !ending.load(Ordering::SeqCst) {
+    while !stopping.load(Ordering::SeqCst) {
         if connection.is_none() {
-            connection = entrance.open(Duration::from_secs(5)).ok();
+            connection = endpoint.open(Duration::from_secs(5)).ok();
             if connection.is_none() {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
@@ -55,13 +55,13 @@ fn a_dead_leader_is_replaced() {
     for _ in 0..3 {
         let leader = cluster.leader();
         let acknowledged: [AtomicU64; 3] = Default::default();
-        let ending = AtomicBool::new(false);
+        let stopping = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let _over = Over(&ending);
+            let _stop = StopOnDrop(&stopping);
             for (node, count) in acknowledged.iter().enumerate() {
                 for number in 0..WRITERS {
-                    let (entrance, ending) = (cluster.entrance(node), &ending);
-                    scope.spawn(move || write(entrance, node, number, count, ending));
+                    let (endpoint, stopping) = (cluster.endpoint(node), &stopping);
+                    scope.spawn(move || write(endpoint, node, number, count, stopping));
                 }
             }
             acknowledged.iter().for_each(await_writes);

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use adya::Workload;
 
+use super::appends::{self, AppendHistory};
 use super::client::Run;
-use super::ledger::{self, Ledger};
-use super::nemesis::{Fault, Nemesis, OF_NETWORK, OF_PROCESSES};
-use super::queues::{self, Work};
+use super::nemesis::{Fault, NETWORK_FAULTS, Nemesis, PROCESS_FAULTS};
+use super::queues::{self, QueueHistory};
 use super::{registers, transactions};
 use crate::failure::Mounted;
-use crate::kit::{Cluster, SMALL, Seed, seed_of};
-use crate::order::key::Key;
+use crate::kit::{Cluster, SMALL_LOG, SeededRng, seed_from_env};
+use crate::order::key::KeyModel;
 use crate::order::transaction::{Recorder, expect_valid};
 
 /// Names the seed of a run that is to be repeated, as far as it can be.
@@ -26,12 +26,12 @@ const LEADERLESS_MS_MAX: i64 = 20_000;
 const DISK_KIB: usize = 64 * 1024;
 
 /// Everything that the clients saw.
-struct Seen {
-    registers: Vec<porcupine_rs::Operation<Key>>,
+struct Histories {
+    registers: Vec<porcupine_rs::Operation<KeyModel>>,
     appends: Recorder,
     texts: Recorder,
-    ledgers: Vec<Ledger>,
-    queues: Vec<Work>,
+    append_histories: Vec<AppendHistory>,
+    queues: Vec<QueueHistory>,
     acknowledged_us: Vec<i64>,
 }
 
@@ -41,48 +41,55 @@ fn record<'run>(
     run: &'run Run,
     seed: u64,
     plan: impl FnOnce(&mut Nemesis<'run>),
-) -> Seen {
+) -> Histories {
     let count = nemesis.cluster.count();
-    let mut seen = Seen {
+    let mut histories = Histories {
         registers: Vec::new(),
         appends: Recorder::default(),
         texts: Recorder::default(),
-        ledgers: Vec::new(),
+        append_histories: Vec::new(),
         queues: Vec::new(),
         acknowledged_us: Vec::new(),
     };
-    let Seen { appends, texts, .. } = &seen;
-    let (registers, ledgers, queues) = std::thread::scope(|scope| {
-        let (mut keys, mut lists, mut works) = (Vec::new(), Vec::new(), Vec::new());
+    let Histories { appends, texts, .. } = &histories;
+    let (registers, append_histories, queues) = std::thread::scope(|scope| {
+        let (mut keys, mut lists, mut workers) = (Vec::new(), Vec::new(), Vec::new());
         for node in 0..count {
-            let entrance = nemesis.cluster.entrance(node);
-            let client = move |number: usize| (entrance.clone(), (node + number * count) as u64);
+            let endpoint = nemesis.cluster.endpoint(node);
+            let client = move |number: usize| (endpoint.clone(), (node + number * count) as u64);
             for number in 1..3 {
-                let (entrance, number) = client(number);
-                keys.push(scope.spawn(move || registers::act(entrance, number, seed, run)));
+                let (endpoint, number) = client(number);
+                keys.push(scope.spawn(move || registers::run_client(endpoint, number, seed, run)));
             }
-            let (entrance, number) = client(3);
+            let (endpoint, number) = client(3);
             scope.spawn(move || {
-                transactions::act(entrance, number, Workload::ListAppend, seed, appends, run);
+                transactions::run_client(
+                    endpoint,
+                    number,
+                    Workload::ListAppend,
+                    seed,
+                    appends,
+                    run,
+                );
             });
-            let (entrance, number) = client(4);
+            let (endpoint, number) = client(4);
             scope.spawn(move || {
-                transactions::act(entrance, number, Workload::RwRegister, seed, texts, run);
+                transactions::run_client(endpoint, number, Workload::RwRegister, seed, texts, run);
             });
-            let (entrance, _) = client(5);
+            let (endpoint, _) = client(5);
             let pause = Duration::from_millis(8);
-            lists.push(scope.spawn(move || ledger::act(entrance, node, 3000, pause, run)));
-            let (entrance, number) = client(6);
-            works.push(scope.spawn(move || queues::push(entrance, number, pause, run)));
-            let (entrance, number) = client(7);
-            works.push(scope.spawn(move || queues::pop(entrance, number, run)));
+            lists.push(scope.spawn(move || appends::run_client(endpoint, node, 3000, pause, run)));
+            let (endpoint, number) = client(6);
+            workers.push(scope.spawn(move || queues::push(endpoint, number, pause, run)));
+            let (endpoint, number) = client(7);
+            workers.push(scope.spawn(move || queues::pop(endpoint, number, run)));
         }
         // Also when the plan fails: nobody is to wait for it forever.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| plan(nemesis)));
-        run.ending.store(true, Ordering::SeqCst);
+        run.stopping.store(true, Ordering::SeqCst);
         let keys: Vec<_> = keys.into_iter().map(|one| one.join()).collect();
         let lists: Vec<_> = lists.into_iter().map(|one| one.join()).collect();
-        let works: Vec<_> = works.into_iter().map(|one| one.join()).collect();
+        let workers: Vec<_> = workers.into_iter().map(|one| one.join()).collect();
         if let Err(failure) = result {
             std::panic::resume_unwind(failure);
         }
@@ -94,32 +101,32 @@ fn record<'run>(
             .into_iter()
             .map(|one| one.expect("a ledger"))
             .collect();
-        let works: Vec<_> = works.into_iter().map(|one| one.expect("work")).collect();
-        (keys, lists, works)
+        let workers: Vec<_> = workers.into_iter().map(|one| one.expect("work")).collect();
+        (keys, lists, workers)
     });
     for (operations, acknowledged_us) in registers {
-        seen.registers.extend(operations);
-        seen.acknowledged_us.extend(acknowledged_us);
+        histories.registers.extend(operations);
+        histories.acknowledged_us.extend(acknowledged_us);
     }
-    for ledger in ledgers {
-        seen.acknowledged_us.extend(&ledger.acknowledged_us);
-        seen.ledgers.push(ledger);
+    for history in append_histories {
+        histories.acknowledged_us.extend(&history.acknowledged_us);
+        histories.append_histories.push(history);
     }
-    seen.queues = queues;
-    seen
+    histories.queues = queues;
+    histories
 }
 
 /// The longest time in which nothing was acknowledged although there was a quorum, in ms, and what
 /// was done meanwhile.
 fn leaderless_ms_max(
     acknowledged_us: &mut [i64],
-    struck: &[(Fault, i64, i64)],
+    injected: &[(Fault, i64, i64)],
 ) -> (i64, Vec<Fault>) {
     acknowledged_us.sort_unstable();
     let gaps = acknowledged_us.windows(2).map(|pair| (pair[0], pair[1]));
     let during = |gap: (i64, i64)| {
         let overlaps = |one: &&(Fault, i64, i64)| gap.0 < one.2 && one.1 < gap.1;
-        let faults = struck.iter().filter(overlaps).map(|one| one.0);
+        let faults = injected.iter().filter(overlaps).map(|one| one.0);
         ((gap.1 - gap.0) / 1000, faults.collect())
     };
     let gaps = gaps.map(during);
@@ -129,74 +136,83 @@ fn leaderless_ms_max(
 }
 
 /// Checks everything that was seen, and tells it.
-fn judge(name: &str, nemesis: &Nemesis<'_>, mut seen: Seen) {
+fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) {
     let (run, cluster) = (nemesis.run, &nemesis.cluster);
     cluster.expect_equal_digests();
     let mut lost = 0;
     for node in 0..cluster.count() {
-        lost += seen
-            .ledgers
+        lost += histories
+            .append_histories
             .iter()
             .map(|one| one.missing(cluster, node))
             .sum::<usize>();
     }
-    let (leaderless_ms, meanwhile) = leaderless_ms_max(&mut seen.acknowledged_us, &nemesis.struck);
+    let (leaderless_ms, concurrent_faults) =
+        leaderless_ms_max(&mut histories.acknowledged_us, &nemesis.injected);
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     eprintln!(
         "{name}: {} operations ({} refused, {} uncertain), {} faults in {} s, {} lost acknowledged \
-         writes of {}, longest without an acknowledged write {leaderless_ms} ms ({meanwhile:?}), \
+         writes of {}, longest without an acknowledged write {leaderless_ms} ms ({concurrent_faults:?}), \
          {} checkpoints taken over",
         count(&run.done),
         count(&run.refused),
         count(&run.unknown),
-        nemesis.struck.len(),
-        run.begun.elapsed().as_secs(),
+        nemesis.injected.len(),
+        run.started.elapsed().as_secs(),
         lost,
-        seen.ledgers.iter().map(Ledger::count).sum::<usize>(),
-        nemesis.checkpoints_taken,
+        histories
+            .append_histories
+            .iter()
+            .map(AppendHistory::count)
+            .sum::<usize>(),
+        nemesis.checkpoints_installed,
     );
     assert_eq!(lost, 0, "acknowledged writes are missing");
-    let unheard = seen.queues.iter().map(|one| one.unheard).sum::<usize>();
-    let (lost, popped) = queues::count_lost(&seen.queues, cluster);
-    eprintln!("{name}: {popped} jobs popped, {lost} lost in {unheard} pops of which nobody heard");
-    assert!(lost <= unheard, "jobs are missing");
+    let in_doubt = histories
+        .queues
+        .iter()
+        .map(|one| one.pops_in_doubt)
+        .sum::<usize>();
+    let (lost, popped) = queues::count_lost(&histories.queues, cluster);
+    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops of which nobody heard");
+    assert!(lost <= in_doubt, "jobs are missing");
     assert!(leaderless_ms < LEADERLESS_MS_MAX);
-    let begun = Instant::now();
-    registers::check(&seen.registers);
-    let keys = begun.elapsed();
-    expect_valid(&seen.appends.into_events(), Workload::ListAppend);
-    let lists = begun.elapsed() - keys;
-    expect_valid(&seen.texts.into_events(), Workload::RwRegister);
-    let texts = begun.elapsed() - keys - lists;
+    let started = Instant::now();
+    registers::check(&histories.registers);
+    let keys = started.elapsed();
+    expect_valid(&histories.appends.into_events(), Workload::ListAppend);
+    let lists = started.elapsed() - keys;
+    expect_valid(&histories.texts.into_events(), Workload::RwRegister);
+    let texts = started.elapsed() - keys - lists;
     eprintln!("{name}: 0 stale reads; checked in {keys:.1?}, {lists:.1?}, {texts:.1?}");
 }
 
 /// Starts three nodes, has `plan` done to them, and checks what was seen.
-fn suffer(
+fn run_with_faults(
     name: &str,
     cluster: Cluster,
     disk: Option<&Mounted>,
     plan: impl FnOnce(&mut Nemesis<'_>),
 ) {
-    let seed = seed_of(SEED_VARIABLE);
+    let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("{name}: {SEED_VARIABLE}={seed}");
     let mut cluster = cluster;
     if let Some(disk) = disk {
         cluster.move_directory(2, &disk.data());
     }
-    cluster.begin(3);
-    let run = Run::begin();
+    cluster.bootstrap(3);
+    let run = Run::start();
     let mut nemesis = Nemesis {
         cluster,
         run: &run,
-        seed: Seed::new(seed),
-        disk: disk.map(Mounted::place),
-        struck: Vec::new(),
-        checkpoints_taken: 0,
-        taken_before: [0; 3],
+        rng: SeededRng::new(seed),
+        disk: disk.map(Mounted::mount_point),
+        injected: Vec::new(),
+        checkpoints_installed: 0,
+        installed_before: [0; 3],
     };
-    let seen = record(&mut nemesis, &run, seed, plan);
-    judge(name, &nemesis, seen);
+    let histories = record(&mut nemesis, &run, seed, plan);
+    check_histories(name, &nemesis, histories);
 }
 
 /// One kind of fault again and again: `QUORATE_FAULT=MuteLeader`, as it is written in `nemesis`,
@@ -205,55 +221,55 @@ fn suffer(
 #[ignore = "for one who looks at one kind of fault"]
 fn one_kind() {
     let wanted = std::env::var("QUORATE_FAULT").unwrap_or("MuteLeader".into());
-    let mut all = [&OF_PROCESSES[..], &OF_NETWORK].concat().into_iter();
+    let mut all = [&PROCESS_FAULTS[..], &NETWORK_FAULTS].concat().into_iter();
     let fault = all.find(|fault| format!("{fault:?}") == wanted);
     let fault = fault.expect("QUORATE_FAULT names a fault");
-    let Some(cluster) = Cluster::apart(3, 1, &SMALL) else {
+    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
         return;
     };
     let hold_ms = std::env::var("QUORATE_FAULT_MS").ok();
     let hold_ms = hold_ms.and_then(|ms| ms.parse().ok()).unwrap_or(3000);
-    suffer("one kind", cluster, None, |nemesis| {
+    run_with_faults("one kind", cluster, None, |nemesis| {
         for _ in 0..6 {
-            nemesis.strike(fault, Duration::from_millis(hold_ms));
+            nemesis.run_fault(fault, Duration::from_millis(hold_ms));
         }
     });
 }
 
 #[test]
-fn processes_that_die_and_stall() {
-    suffer(
+fn histories_are_valid_under_process_kills_and_pauses() {
+    run_with_faults(
         "processes",
-        Cluster::together(3, 1, &SMALL),
+        Cluster::on_loopback(3, 1, &SMALL_LOG),
         None,
         |nemesis| {
-            for fault in OF_PROCESSES {
-                nemesis.strike(fault, Duration::from_millis(2500));
+            for fault in PROCESS_FAULTS {
+                nemesis.run_fault(fault, Duration::from_millis(2500));
             }
-            let taken = nemesis.checkpoints_taken;
-            assert!(taken > 0, "nobody was far enough behind");
+            let installed = nemesis.checkpoints_installed;
+            assert!(installed > 0, "nobody was far enough behind");
         },
     );
 }
 
 #[test]
-fn networks_that_break() {
-    let Some(cluster) = Cluster::apart(3, 1, &SMALL) else {
+fn histories_are_valid_under_network_faults() {
+    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
         return;
     };
-    suffer("networks", cluster, None, |nemesis| {
-        for fault in OF_NETWORK {
-            nemesis.strike(fault, Duration::from_millis(2500));
+    run_with_faults("networks", cluster, None, |nemesis| {
+        for fault in NETWORK_FAULTS {
+            nemesis.run_fault(fault, Duration::from_millis(2500));
         }
     });
 }
 
 /// Raft on a core of its own beside eight shards, three times on this machine.
 #[test]
-fn eight_shards_stay_one() {
-    suffer(
+fn histories_are_valid_with_eight_shards() {
+    run_with_faults(
         "nine cores",
-        Cluster::together(3, 9, &SMALL),
+        Cluster::on_loopback(3, 9, &SMALL_LOG),
         None,
         |nemesis| {
             for node in 0..3 {
@@ -265,34 +281,34 @@ fn eight_shards_stay_one() {
                 Fault::KillFollower,
                 Fault::KillLeader,
             ] {
-                nemesis.strike(fault, Duration::from_millis(2000));
+                nemesis.run_fault(fault, Duration::from_millis(2000));
             }
         },
     );
 }
 
 #[test]
-fn a_disk_that_fills() {
-    if !crate::failure::is_root("a_disk_that_fills") {
+fn histories_are_valid_when_a_disk_fills() {
+    if !crate::failure::is_root("histories_are_valid_when_a_disk_fills") {
         return;
     }
-    let Some(disk) = Mounted::memory(DISK_KIB) else {
+    let Some(disk) = Mounted::tmpfs(DISK_KIB) else {
         return;
     };
-    suffer(
+    run_with_faults(
         "a full disk",
-        Cluster::together(3, 1, &SMALL),
+        Cluster::on_loopback(3, 1, &SMALL_LOG),
         Some(&disk),
         |nemesis| {
-            nemesis.strike(Fault::FullDisk, Duration::from_secs(5));
+            nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
             // And on the leader.
             let id = nemesis.cluster.field(2, "raft_node_id");
-            let asked = nemesis
+            let reply = nemesis
                 .cluster
                 .connect(0)
-                .ask(&format!("RAFT TRANSFER {id}"));
-            eprintln!("{asked:?}");
-            nemesis.strike(Fault::FullDisk, Duration::from_secs(5));
+                .run(&format!("RAFT TRANSFER {id}"));
+            eprintln!("{reply:?}");
+            nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
         },
     );
 }
@@ -302,30 +318,30 @@ fn a_disk_that_fills() {
 #[ignore = "takes ten minutes"]
 fn long() {
     let length = Duration::from_secs(150);
-    for (apart, cores) in [(true, 1), (false, 1), (true, 9), (false, 9)] {
-        let cluster = match apart {
-            true => Cluster::apart(3, cores, &SMALL),
-            false => Some(Cluster::together(3, cores, &SMALL)),
+    for (has_network, cores) in [(true, 1), (false, 1), (true, 9), (false, 9)] {
+        let cluster = match has_network {
+            true => Cluster::with_network(3, cores, &SMALL_LOG),
+            false => Some(Cluster::on_loopback(3, cores, &SMALL_LOG)),
         };
         let Some(cluster) = cluster else { continue };
-        let disk = Mounted::memory(4 * DISK_KIB);
-        suffer(
+        let disk = Mounted::tmpfs(4 * DISK_KIB);
+        run_with_faults(
             &format!("long, {cores} cores"),
             cluster,
             disk.as_ref(),
             |nemesis| {
-                let mut faults = OF_PROCESSES.to_vec();
-                if apart {
-                    faults.extend(OF_NETWORK);
+                let mut faults = PROCESS_FAULTS.to_vec();
+                if has_network {
+                    faults.extend(NETWORK_FAULTS);
                 }
                 if disk.is_some() {
                     faults.push(Fault::FullDisk);
                 }
-                let begun = Instant::now();
-                while begun.elapsed() < length {
-                    let fault = *nemesis.seed.pick(&faults);
-                    let hold = Duration::from_millis(500 + nemesis.seed.below(4000));
-                    nemesis.strike(fault, hold);
+                let started = Instant::now();
+                while started.elapsed() < length {
+                    let fault = *nemesis.rng.pick(&faults);
+                    let hold = Duration::from_millis(500 + nemesis.rng.below(4000));
+                    nemesis.run_fault(fault, hold);
                 }
             },
         );

@@ -3,16 +3,16 @@
 use std::io::ErrorKind;
 
 use crate::kit::{
-    Cluster, Connection, PATIENCE, SMALL, Server, Value, command, eventually, field, integer, ok,
-    shown,
+    Cluster, Connection, SMALL_LOG, Server, TEST_TIMEOUT, Value, command, eventually, field,
+    format_reply, integer, ok,
 };
 
 const UNLIMITED: [&str; 2] = ["--client-output-buffer-limit", "pubsub 0 0 0"];
 const MESSAGE_BYTES: usize = 100_000;
 
-fn subscriber(mut wire: Connection, line: &str) -> Connection {
-    assert!(matches!(wire.ask(line), Value::Array(_)), "{line}");
-    wire
+fn subscriber(mut connection: Connection, line: &str) -> Connection {
+    assert!(matches!(connection.run(line), Value::Array(_)), "{line}");
+    connection
 }
 
 /// Publishes numbered messages in one pipeline. Answers how many heard each.
@@ -59,10 +59,10 @@ fn counter(cluster: &Cluster, node: usize, name: &str) -> u64 {
 }
 
 #[test]
-fn a_burst_arrives_whole_on_other_nodes() {
+fn a_burst_arrives_completely_on_other_nodes() {
     const COUNT: usize = 2500;
-    let mut cluster = Cluster::together(3, 1, &UNLIMITED).with_cores(&[1, 3, 1]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(3, 1, &UNLIMITED).with_cores(&[1, 3, 1]);
+    cluster.bootstrap(3);
     std::thread::scope(|scope| {
         for node in [1, 2] {
             let mut news = subscriber(cluster.connect(node), "SUBSCRIBE news");
@@ -74,82 +74,86 @@ fn a_burst_arrives_whole_on_other_nodes() {
 }
 
 #[test]
-fn what_a_stalled_node_misses_disconnects_its_subscribers() {
+fn messages_dropped_for_a_stalled_node_disconnect_its_subscribers() {
     const COUNT: usize = 1500;
-    let mut cluster = Cluster::together(3, 3, &UNLIMITED);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(3, 3, &UNLIMITED);
+    cluster.bootstrap(3);
     let (origin, stalled) = (cluster.leader(), cluster.follower());
-    let mut missing =
+    let mut affected =
         ["SUBSCRIBE news", "PSUBSCRIBE n*"].map(|line| subscriber(cluster.connect(stalled), line));
     let mut unaffected = subscriber(cluster.connect(stalled), "SUBSCRIBE other");
     cluster.pause(stalled);
     assert_eq!(burst(cluster.connect(origin), COUNT), [0; COUNT]);
     cluster.resume(stalled);
-    for subscriber in &mut missing {
+    for subscriber in &mut affected {
         assert!(read_in_order(subscriber, COUNT) < COUNT);
     }
-    assert_eq!(shown(&unaffected.ask("PING")), "[pong ]");
+    assert_eq!(format_reply(&unaffected.run("PING")), "[pong ]");
     assert!(counter(&cluster, origin, "pubsub_dropped_messages") > 0);
     assert_eq!(counter(&cluster, stalled, "pubsub_gap_disconnections"), 2);
 }
 
 #[test]
-fn what_a_partition_loses_disconnects_its_subscribers() {
-    let Some(mut cluster) = Cluster::apart(3, 1, &[]) else {
+fn messages_lost_in_a_partition_disconnect_their_subscribers() {
+    let Some(mut cluster) = Cluster::with_network(3, 1, &[]) else {
         return;
     };
-    cluster.begin(3);
-    let (origin, cut_off) = (cluster.leader(), cluster.follower());
-    let mut missing = subscriber(cluster.connect(cut_off), "SUBSCRIBE news");
-    cluster.network().isolate(cut_off);
+    cluster.bootstrap(3);
+    let (origin, isolated) = (cluster.leader(), cluster.follower());
+    let mut affected = subscriber(cluster.connect(isolated), "SUBSCRIBE news");
+    cluster.network().isolate(isolated);
     let mut publisher = cluster.connect(origin);
-    assert_eq!(publisher.ask("PUBLISH news lost"), integer(0));
+    assert_eq!(publisher.run("PUBLISH news lost"), integer(0));
     eventually("the drop", || {
         counter(&cluster, origin, "pubsub_dropped_messages") > 0
     });
-    let mut later = subscriber(cluster.connect(cut_off), "SUBSCRIBE news");
+    let mut later = subscriber(cluster.connect(isolated), "SUBSCRIBE news");
     cluster.network().heal();
-    assert_eq!(read_in_order(&mut missing, 1), 0);
+    assert_eq!(read_in_order(&mut affected, 1), 0);
     eventually("the node is counted again", || {
-        publisher.ask("PUBLISH news again") == integer(1)
+        publisher.run("PUBLISH news again") == integer(1)
     });
-    assert_eq!(shown(&later.reply().unwrap()), "[message news again]");
+    assert_eq!(
+        format_reply(&later.reply().unwrap()),
+        "[message news again]"
+    );
 }
 
 /// A snapshot takes the place of entries whose scripts have published.
 #[test]
 fn a_snapshot_disconnects_the_subscribers_of_its_node() {
-    let Some(mut cluster) = Cluster::apart(3, 1, &SMALL) else {
+    let Some(mut cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
         return;
     };
-    cluster.begin(3);
-    let (leader, behind) = (cluster.leader(), cluster.follower());
-    let mut missing = subscriber(cluster.connect(behind), "SUBSCRIBE news");
-    cluster.network().isolate(behind);
-    let mut wire = cluster.connect(leader);
-    wire.call(&["EVAL", "redis.call('publish', 'news', '0 ')", "0"])
+    cluster.bootstrap(3);
+    let (leader, lagging) = (cluster.leader(), cluster.follower());
+    let mut affected = subscriber(cluster.connect(lagging), "SUBSCRIBE news");
+    cluster.network().isolate(lagging);
+    let mut connection = cluster.connect(leader);
+    connection
+        .call(&["EVAL", "redis.call('publish', 'news', '0 ')", "0"])
         .unwrap();
     let (index, filler) = (
         cluster.number(leader, "raft_applied_index"),
         "x".repeat(100_000),
     );
     eventually("the log is purged", || {
-        assert_eq!(wire.call(&["SET", "filler", &filler]).unwrap(), ok());
+        assert_eq!(connection.call(&["SET", "filler", &filler]).unwrap(), ok());
         cluster.number(leader, "raft_purged_index") > index
     });
     cluster.network().heal();
-    assert_eq!(read_in_order(&mut missing, 1), 0);
-    assert_eq!(counter(&cluster, behind, "pubsub_gap_disconnections"), 1);
+    assert_eq!(read_in_order(&mut affected, 1), 0);
+    assert_eq!(counter(&cluster, lagging, "pubsub_gap_disconnections"), 1);
 }
 
 /// Neither a script nor a notification can wait for room.
 #[test]
-fn what_one_command_cannot_buffer_disconnects_its_subscribers() {
+fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
     const COUNT: usize = 1000;
     for cores in [1, 5] {
         let settings = [&UNLIMITED[..], &["--notify-keyspace-events", "Eg"]].concat();
         let server = Server::start(cores, &settings);
-        let connect = || Connection::open(server.port(), PATIENCE).unwrap();
+        let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         let mut unaffected = subscriber(connect(), "SUBSCRIBE other");
         for (channel, calls) in [
             ("news", "redis.call('publish', 'news', text)"),
@@ -158,18 +162,18 @@ fn what_one_command_cannot_buffer_disconnects_its_subscribers() {
                 "redis.call('set', text, 1) redis.call('del', text)",
             ),
         ] {
-            let mut missing =
+            let mut affected =
                 [(); 4].map(|()| subscriber(connect(), &format!("SUBSCRIBE {channel}")));
             let script = format!(
                 "for i = 0, {COUNT} - 1 do local text = i .. ' ' .. ('x'):rep({MESSAGE_BYTES}) {calls} end"
             );
             assert_eq!(connect().call(&["EVAL", &script, "0"]).unwrap(), Value::Nil);
-            for subscriber in &mut missing {
+            for subscriber in &mut affected {
                 assert!((1..COUNT).contains(&read_in_order(subscriber, COUNT)));
             }
         }
-        assert_eq!(shown(&unaffected.ask("PING")), "[pong ]");
-        let stats = connect().ask("INFO stats").text();
+        assert_eq!(format_reply(&unaffected.run("PING")), "[pong ]");
+        let stats = connect().run("INFO stats").text();
         assert_eq!(field(&stats, "pubsub_gap_disconnections"), Some("8"));
         assert_ne!(field(&stats, "pubsub_dropped_messages"), Some("0"));
     }

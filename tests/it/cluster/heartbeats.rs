@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::kit::{Cluster, Entrance, encode, ok};
+use crate::kit::{Cluster, NodeEndpoint, encode, ok};
 
 /// Connections beside each node, and requests that each has on its way.
 const CONNECTIONS: usize = 8;
@@ -14,13 +14,13 @@ const DATA_BYTES: usize = 32 << 20;
 const VALUE_BYTES: usize = 16 * 1024;
 
 /// Loads a node as much as it can bear, until it is over.
-fn load(entrance: Entrance, number: usize, done: &AtomicU64, ending: &AtomicBool) {
-    let Ok(mut connection) = entrance.open(Duration::from_secs(30)) else {
+fn load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &AtomicBool) {
+    let Ok(mut connection) = endpoint.open(Duration::from_secs(30)) else {
         return;
     };
     let value = "x".repeat(100);
     let mut step = 0;
-    while !ending.load(Ordering::SeqCst) {
+    while !stopping.load(Ordering::SeqCst) {
         let mut bytes = Vec::new();
         for _ in 0..PIPELINE {
             step += 1;
@@ -43,9 +43,9 @@ fn load(entrance: Entrance, number: usize, done: &AtomicU64, ending: &AtomicBool
 }
 
 /// Ends the load, also when something fails: nobody is to wait for it forever.
-pub(super) struct Over<'ending>(pub &'ending AtomicBool);
+pub(super) struct StopOnDrop<'ending>(pub &'ending AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -71,66 +71,66 @@ fn fill(cluster: &Cluster, node: usize) {
 
 /// Full load through all nodes, one checkpoint after another, and a node that is wiped and given
 /// a checkpoint again and again: for so long the term stays.
-fn stays_calm(length: Duration) {
+fn expect_stable_term(duration: Duration) {
     let mut cluster = Cluster::of_three(&["--checkpoint-log-size", "16mb"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let begun = Instant::now();
+    let started = Instant::now();
     fill(&cluster, leader);
-    eprintln!("filled after {:?}", begun.elapsed());
+    eprintln!("filled after {:?}", started.elapsed());
     let term = cluster.number(leader, "raft_term");
-    let (done, ending) = (AtomicU64::new(0), AtomicBool::new(false));
-    let begun = Instant::now();
+    let (done, stopping) = (AtomicU64::new(0), AtomicBool::new(false));
+    let started = Instant::now();
     let (mut rejoined, mut checkpoints) = (0, 0);
     std::thread::scope(|scope| {
         for node in (0..3).filter(|node| *node != follower) {
             for number in 0..CONNECTIONS {
-                let entrance = cluster.entrance(node);
-                let (done, ending) = (&done, &ending);
-                scope.spawn(move || load(entrance, node * 100 + number, done, ending));
+                let endpoint = cluster.endpoint(node);
+                let (done, stopping) = (&done, &stopping);
+                scope.spawn(move || load(endpoint, node * 100 + number, done, stopping));
             }
         }
-        let _over = Over(&ending);
-        while begun.elapsed() < length {
+        let _stop = StopOnDrop(&stopping);
+        while started.elapsed() < duration {
             cluster.kill(follower);
             cluster.wipe(follower);
             cluster.start(follower, &["--join", &cluster.address(leader)]);
-            let saving = cluster.ask(leader, "BGSAVE");
+            let saving = cluster.try_run(leader, "BGSAVE");
             checkpoints += usize::from(saving.is_some());
             cluster.wait_for_all(3);
             rejoined += 1;
         }
     });
-    let taken = cluster
-        .said(follower)
+    let installed = cluster
+        .output(follower)
         .matches("installed a checkpoint from another node")
         .count();
     eprintln!(
         "{} requests in {:?}, {rejoined} times a node was wiped and came back, {checkpoints} \
          checkpoints asked for; term {term} became {}",
         done.load(Ordering::Relaxed),
-        begun.elapsed(),
+        started.elapsed(),
         cluster.number(leader, "raft_term"),
     );
-    assert!(taken > 0, "no checkpoint was sent");
+    assert!(installed > 0, "no checkpoint was sent");
     assert_eq!(cluster.leader(), leader, "another leads");
     for node in 0..3 {
         assert_eq!(cluster.number(node, "raft_term"), term, "node {node}");
     }
-    let ended = begun.elapsed();
+    let ended = started.elapsed();
     cluster.expect_equal_digests();
     eprintln!(
         "{:?} later all nodes hold the same",
-        begun.elapsed() - ended
+        started.elapsed() - ended
     );
 }
 
 #[test]
-fn full_load_elects_nobody() {
-    stays_calm(Duration::from_secs(30));
+fn full_load_causes_no_election() {
+    expect_stable_term(Duration::from_secs(30));
 }
 
 #[test]
 #[ignore = "takes five minutes"]
-fn full_load_elects_nobody_for_long() {
-    stays_calm(Duration::from_secs(300));
+fn full_load_causes_no_election_at_length() {
+    expect_stable_term(Duration::from_secs(300));
 }

@@ -3,23 +3,25 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::kit::{Cluster, Entrance, PATIENCE, Value, bulk, encode, ok};
+use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, Value, bulk, encode, ok};
 
 /// How long one of half a gigabyte may take on a busy machine.
-const LONG: Duration = Duration::from_secs(400);
+const LARGE_VALUE_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Writes and reads small things until it is over. Answers how many, and the longest that one took.
-fn go_on(entrance: &Entrance, name: &str, ending: &AtomicBool) -> (u64, Duration) {
-    let mut connection = entrance.open(LONG).expect("a node that serves");
+fn small_traffic(endpoint: &NodeEndpoint, name: &str, stopping: &AtomicBool) -> (u64, Duration) {
+    let mut connection = endpoint
+        .open(LARGE_VALUE_TIMEOUT)
+        .expect("a node that serves");
     let mut longest = Duration::ZERO;
     let mut count = 0;
-    while !ending.load(Ordering::SeqCst) {
-        let (value, begun) = (count.to_string(), Instant::now());
+    while !stopping.load(Ordering::SeqCst) {
+        let (value, started) = (count.to_string(), Instant::now());
         let written = connection.call(&["SET", name, &value]).expect("a reply");
         assert_eq!(written, ok(), "{name}, behind {count} others");
         let read = connection.call(&["GET", name]).expect("a reply");
         assert_eq!(read, bulk(&value), "{name}");
-        longest = longest.max(begun.elapsed());
+        longest = longest.max(started.elapsed());
         count += 1;
     }
     (count, longest)
@@ -27,16 +29,16 @@ fn go_on(entrance: &Entrance, name: &str, ending: &AtomicBool) -> (u64, Duration
 
 /// Sets a value of so many bytes on the leader, and then on another node, while clients of all nodes go on.
 /// Nobody is elected meanwhile, and every node has the value. `election_ms` is less than what all of it takes.
-fn set_through_all(bytes: usize, election_ms: &str) {
+fn replicate_large_value(bytes: usize, election_ms: &str) {
     let cluster = Cluster::of_three(&["--cluster-election-ms", election_ms]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let term = cluster.field(leader, "raft_term");
-    let ending = AtomicBool::new(false);
+    let stopping = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let others: Vec<_> = (0..3)
             .map(|node| {
-                let (entrance, ending) = (cluster.entrance(node), &ending);
-                scope.spawn(move || go_on(&entrance, &format!("small:{node}"), ending))
+                let (endpoint, stopping) = (cluster.endpoint(node), &stopping);
+                scope.spawn(move || small_traffic(&endpoint, &format!("small:{node}"), stopping))
             })
             .collect();
         let set = || {
@@ -46,15 +48,18 @@ fn set_through_all(bytes: usize, election_ms: &str) {
                 let mut request = Vec::with_capacity(bytes + 100);
                 encode(&[b"SET", key.as_bytes(), &value], &mut request);
                 drop(value);
-                let begun = Instant::now();
-                let mut connection = cluster.entrance(node).open(LONG).expect("it serves");
+                let started = Instant::now();
+                let mut connection = cluster
+                    .endpoint(node)
+                    .open(LARGE_VALUE_TIMEOUT)
+                    .expect("it serves");
                 connection.send(&request).expect("it listens");
                 assert_eq!(connection.reply().expect("a reply"), ok(), "{key}");
-                eprintln!("{bytes} bytes {key} took {:?}", begun.elapsed());
+                eprintln!("{bytes} bytes {key} took {:?}", started.elapsed());
             }
         };
         let set = std::panic::catch_unwind(std::panic::AssertUnwindSafe(set));
-        ending.store(true, Ordering::SeqCst);
+        stopping.store(true, Ordering::SeqCst);
         for other in others {
             let (count, longest) = other.join().expect("no error");
             eprintln!("beside it {count} small writes and reads, {longest:?} at most");
@@ -62,7 +67,10 @@ fn set_through_all(bytes: usize, election_ms: &str) {
         set.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
     for node in 0..3 {
-        let mut connection = cluster.entrance(node).open(PATIENCE).expect("it serves");
+        let mut connection = cluster
+            .endpoint(node)
+            .open(TEST_TIMEOUT)
+            .expect("it serves");
         for key in ["of the leader", "of another"] {
             let length = connection.call(&["STRLEN", key]).expect("a reply");
             assert_eq!(length, Value::Int(bytes as i64), "node {node}");
@@ -74,14 +82,14 @@ fn set_through_all(bytes: usize, election_ms: &str) {
 }
 
 #[test]
-fn a_large_value_goes_through_without_an_election() {
+fn a_large_value_replicates_without_an_election() {
     // Heartbeats are late on a busy machine.
-    set_through_all(100 << 20, "1500");
+    replicate_large_value(100 << 20, "1500");
 }
 
 #[test]
 #[ignore = "takes a minute, and gigabytes of memory"]
-fn the_largest_value_goes_through_without_an_election() {
+fn the_largest_value_replicates_without_an_election() {
     // On a busy machine a node that faults in gigabytes can go unscheduled for over a second.
-    set_through_all(512 << 20, "3000");
+    replicate_large_value(512 << 20, "3000");
 }

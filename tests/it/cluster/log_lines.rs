@@ -11,15 +11,15 @@ fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
     cluster.await_some(
         &format!("a line of node {node} with {parts:?}"),
         |cluster| {
-            let says = |line: &str| parts.iter().all(|part| line.contains(part));
-            cluster.said(node).lines().any(says).then_some(())
+            let is_match = |line: &str| parts.iter().all(|part| line.contains(part));
+            cluster.output(node).lines().any(is_match).then_some(())
         },
     );
 }
 
 /// Lines that are to wake somebody up.
-fn alarms(said: &str) -> Vec<&str> {
-    let wakes = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
+fn alerts(output: &str) -> Vec<&str> {
+    let is_alert = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
     // Tests may run on a machine that is short of CPU, or without io_uring.
     let expected = [
         "CPU starvation",
@@ -27,23 +27,27 @@ fn alarms(said: &str) -> Vec<&str> {
         "falling back to epoll",
     ];
     let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
-    let lines = said.lines().filter(wakes);
+    let lines = output.lines().filter(is_alert);
     lines.filter(|line| !is_expected(line)).collect()
 }
 
 #[test]
-fn a_failure_is_a_line_with_addresses() {
+fn failures_and_membership_changes_are_logged_with_addresses() {
     let mut cluster = Cluster::of_three(&[]);
-    cluster.await_id();
+    cluster.await_cluster_id();
     let leader = cluster.leader();
     let address = cluster.address(leader);
     cluster.kill(leader);
     let next = cluster.leader();
     let other = 3 - leader - next;
     let leads = format!("leader elected: {} in", cluster.address(next));
-    let why = format!("replacing {address}, which closed its connections");
-    await_line(&cluster, next, &["INFO", "leader elected: this node", &why]);
-    await_line(&cluster, other, &["INFO", &leads, &why]);
+    let reason = format!("replacing {address}, which closed its connections");
+    await_line(
+        &cluster,
+        next,
+        &["INFO", "leader elected: this node", &reason],
+    );
+    await_line(&cluster, other, &["INFO", &leads, &reason]);
     await_line(
         &cluster,
         next,
@@ -56,7 +60,7 @@ fn a_failure_is_a_line_with_addresses() {
         &["INFO", &format!("{address} is reachable again after ")],
     );
     let other_address = cluster.address(other);
-    let removed = cluster.ask(next, &format!("RAFT REMOVEPEER {other_address}"));
+    let removed = cluster.try_run(next, &format!("RAFT REMOVEPEER {other_address}"));
     assert_eq!(removed, Some(ok()));
     await_line(
         &cluster,
@@ -67,7 +71,7 @@ fn a_failure_is_a_line_with_addresses() {
             "was removed: the cluster has 2 voters",
         ],
     );
-    let added = cluster.ask(next, &format!("RAFT ADDPEER {other_address}"));
+    let added = cluster.try_run(next, &format!("RAFT ADDPEER {other_address}"));
     assert_eq!(added, Some(ok()));
     await_line(
         &cluster,
@@ -86,38 +90,38 @@ fn a_failure_is_a_line_with_addresses() {
         ],
     );
     // One that was gone before, two that are gone now, and that writes wait, twice at most.
-    let said = cluster.said(next);
-    assert!(alarms(&said).len() <= 5, "{said}");
+    let output = cluster.output(next);
+    assert!(alerts(&output).len() <= 5, "{output}");
 }
 
 #[test]
-fn a_stop_is_no_alarm() {
+fn clean_shutdown_logs_only_expected_alerts() {
     let mut cluster = Cluster::of_three(&[]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let last = 3 - leader - follower;
     let stopped = [follower, leader].map(|node| cluster.stop(node));
-    for said in &stopped {
+    for output in &stopped {
         // The leader sees the follower go.
-        assert!(alarms(said).len() <= 1, "{said}");
+        assert!(alerts(output).len() <= 1, "{output}");
     }
-    let said = cluster.stop(last);
-    assert!(alarms(&said).len() <= 3, "{said}");
+    let output = cluster.stop(last);
+    assert!(alerts(&output).len() <= 3, "{output}");
 }
 
 /// The useful line does not drown.
 #[test]
-fn a_full_disk_is_told_once() {
-    if !is_root("a_full_disk_is_told_once") {
+fn a_full_disk_is_logged_once() {
+    if !is_root("a_full_disk_is_logged_once") {
         return;
     }
-    let Some(disk) = Mounted::memory(12 * 1024) else {
+    let Some(disk) = Mounted::tmpfs(12 * 1024) else {
         return;
     };
-    let mut cluster = Cluster::together(3, 1, &["--log-segment-size", "1mb"]);
+    let mut cluster = Cluster::on_loopback(3, 1, &["--log-segment-size", "1mb"]);
     let full = 2;
     cluster.move_directory(full, &disk.data());
-    cluster.begin(3);
+    cluster.bootstrap(3);
     let leader = cluster.leader();
     let value = "x".repeat(100_000);
     let mut connection = cluster.connect(if leader == full { 0 } else { leader });
@@ -127,31 +131,34 @@ fn a_full_disk_is_told_once() {
     }
     await_line(&cluster, full, &["ERROR", "No space left"]);
     std::thread::sleep(std::time::Duration::from_secs(3));
-    let said = cluster.said(full);
+    let output = cluster.output(full);
     // A checkpoint may fill the disk and free it again, which is an episode of its own.
-    let episodes = said.matches("log writes resumed").count();
-    assert!(alarms(&said).len() <= 3 + episodes, "{said}");
-    assert!(matches!(cluster.ask(full, "PING"), Some(Value::Simple(_))));
+    let episodes = output.matches("log writes resumed").count();
+    assert!(alerts(&output).len() <= 3 + episodes, "{output}");
+    assert!(matches!(
+        cluster.try_run(full, "PING"),
+        Some(Value::Simple(_))
+    ));
 }
 
 /// A thread that leaves nothing of a CPU to who has the lowest priority. Answers whether it may.
-fn occupy(cpu: usize, is_over: &AtomicBool) -> bool {
+fn hog_cpu(cpu: usize, is_over: &AtomicBool) -> bool {
     // SAFETY: plain calls on this thread; the set is made by zeros and CPU_SET.
-    let may = unsafe {
+    let is_pinned = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(cpu, &mut set);
-        let usual: libc::sched_param = std::mem::zeroed();
+        let normal: libc::sched_param = std::mem::zeroed();
         libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set) == 0
-            && libc::sched_setscheduler(0, libc::SCHED_OTHER, &usual) == 0
+            && libc::sched_setscheduler(0, libc::SCHED_OTHER, &normal) == 0
     };
-    while may && !is_over.load(Ordering::Relaxed) {
+    while is_pinned && !is_over.load(Ordering::Relaxed) {
         std::hint::spin_loop();
     }
-    may
+    is_pinned
 }
 
 /// Gives a process the lowest priority.
-fn set_back(process: u32) {
+fn set_idle_priority(process: u32) {
     let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("a process");
     for task in tasks.flatten() {
         let task = task
@@ -169,7 +176,7 @@ fn set_back(process: u32) {
 
 /// Whoever looks for the reason of an election finds it.
 #[test]
-fn a_node_that_gets_no_cpu_says_so() {
+fn stalls_and_cpu_starvation_are_logged() {
     let mut cluster = Cluster::of_three(&[]);
     let halted = cluster.follower();
     cluster.pause(halted);
@@ -177,12 +184,12 @@ fn a_node_that_gets_no_cpu_says_so() {
     cluster.resume(halted);
     await_line(&cluster, halted, &["WARN", "this node stalled for "]);
     let (node, is_over) = (0, AtomicBool::new(false));
-    set_back(cluster.process_id(node));
+    set_idle_priority(cluster.process_id(node));
     std::thread::scope(|scope| {
-        let occupied = scope.spawn(|| occupy(node, &is_over));
-        let begun = std::time::Instant::now();
-        let is_told = || cluster.said(node).contains("CPU starvation");
-        while !is_told() && !occupied.is_finished() && begun.elapsed().as_secs() < 60 {
+        let occupied = scope.spawn(|| hog_cpu(node, &is_over));
+        let started = std::time::Instant::now();
+        let is_logged = || cluster.output(node).contains("CPU starvation");
+        while !is_logged() && !occupied.is_finished() && started.elapsed().as_secs() < 60 {
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
         is_over.store(true, Ordering::Relaxed);

@@ -10,14 +10,14 @@ const REFUSAL_MAX: Duration = Duration::from_secs(10);
 
 /// How much longer than a PING a read may take that waits for nobody: half of them at the least. A crowded
 /// machine holds up both alike.
-const AT_ONCE_MAX: Duration = Duration::from_millis(20);
+const STALE_READ_MARGIN: Duration = Duration::from_millis(20);
 
 /// What a node answers, within [`REFUSAL_MAX`].
-fn asked(connection: &mut Connection, line: &str) -> Value {
-    let begun = Instant::now();
-    let reply = connection.ask(line);
-    let took = begun.elapsed();
-    assert!(took < REFUSAL_MAX, "{line}: {reply:?} after {took:?}");
+fn run_timed(connection: &mut Connection, line: &str) -> Value {
+    let started = Instant::now();
+    let reply = connection.run(line);
+    let latency = started.elapsed();
+    assert!(latency < REFUSAL_MAX, "{line}: {reply:?} after {latency:?}");
     reply
 }
 
@@ -26,14 +26,14 @@ fn is_error(reply: &Value, codes: &[&str]) -> bool {
 }
 
 /// What a node answers to each of these, asked at the same time on connections of their own.
-fn asked_at_once(cluster: &Cluster, node: usize, lines: &[&str]) -> Vec<Value> {
+fn run_concurrently(cluster: &Cluster, node: usize, lines: &[&str]) -> Vec<Value> {
     std::thread::scope(|scope| {
-        let ask = |line: &str| asked(&mut cluster.connect(node), line);
-        let asking = lines.iter().map(|line| scope.spawn(move || ask(line)));
-        let asking: Vec<_> = asking.collect();
-        asking
+        let run = |line: &str| run_timed(&mut cluster.connect(node), line);
+        let threads = lines.iter().map(|line| scope.spawn(move || run(line)));
+        let threads: Vec<_> = threads.collect();
+        threads
             .into_iter()
-            .map(|one| one.join().expect("a reply in time"))
+            .map(|thread| thread.join().expect("a reply in time"))
             .collect()
     })
 }
@@ -42,28 +42,28 @@ fn asked_at_once(cluster: &Cluster, node: usize, lines: &[&str]) -> Vec<Value> {
 fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
     let mut connection = cluster.connect(node);
     // It may have been on its way when nobody knew yet.
-    let first = asked(&mut connection, "SET cut 1");
+    let first = run_timed(&mut connection, "SET cut 1");
     assert!(
         is_error(&first, &["UNCERTAIN", "CLUSTERDOWN"]),
         "{name}: {first:?}"
     );
     // At once, and as often as one likes.
-    let (mut took, mut pings) = (Vec::new(), Vec::new());
+    let (mut latency, mut pings) = (Vec::new(), Vec::new());
     for _ in 0..100 {
-        let begun = Instant::now();
-        let stale = connection.ask("WITH CONSISTENCY stale GET known");
-        took.push(begun.elapsed());
+        let started = Instant::now();
+        let stale = connection.run("WITH CONSISTENCY stale GET known");
+        latency.push(started.elapsed());
         assert_eq!(stale, bulk("yes"), "{name}");
-        let begun = Instant::now();
-        connection.ask("PING");
-        pings.push(begun.elapsed());
+        let started = Instant::now();
+        connection.run("PING");
+        pings.push(started.elapsed());
     }
-    took.sort();
+    latency.sort();
     pings.sort();
-    let at_once = 3 * pings[50] + AT_ONCE_MAX;
-    assert!(took[50] < at_once, "{name}: {took:?}, pings {pings:?}");
+    let limit = 3 * pings[50] + STALE_READ_MARGIN;
+    assert!(latency[50] < limit, "{name}: {latency:?}, pings {pings:?}");
     // None waits for as long as a node is patient with a leader.
-    assert!(took[99] < REFUSAL_MAX / 2, "{name}: {took:?}");
+    assert!(latency[99] < REFUSAL_MAX / 2, "{name}: {latency:?}");
     let lines = [
         "SET cut 2",
         "WITH DURABILITY low SET cut 3",
@@ -74,54 +74,54 @@ fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
         "WITH CONSISTENCY bounded 100 GET known",
         "MGET known other",
     ];
-    for (line, reply) in lines.iter().zip(asked_at_once(cluster, node, &lines)) {
+    for (line, reply) in lines.iter().zip(run_concurrently(cluster, node, &lines)) {
         assert!(
             is_error(&reply, &["CLUSTERDOWN"]),
             "{name}: {line}: {reply:?}"
         );
     }
-    connection.ask("MULTI");
-    connection.ask("SET cut 5");
-    let refused = asked(&mut connection, "EXEC");
+    connection.run("MULTI");
+    connection.run("SET cut 5");
+    let refused = run_timed(&mut connection, "EXEC");
     assert!(
         is_error(&refused, &["CLUSTERDOWN"]),
         "{name}: EXEC: {refused:?}"
     );
-    let info = asked(&mut connection, "CLUSTER INFO").text();
+    let info = run_timed(&mut connection, "CLUSTER INFO").text();
     assert!(info.contains("cluster_state:fail"), "{name}: {info}");
 }
 
 #[test]
-fn a_minority_refuses_and_the_majority_goes_on() {
-    let Some(mut cluster) = Cluster::apart(3, 1, &[]) else {
+fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
+    let Some(mut cluster) = Cluster::with_network(3, 1, &[]) else {
         return;
     };
-    cluster.begin(3);
+    cluster.bootstrap(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    assert_eq!(cluster.connect(follower).ask("SET known yes"), ok());
-    for (name, cut_off) in [("the leader", Some(leader)), ("a follower", None)] {
-        let cut_off = cut_off.unwrap_or_else(|| cluster.follower());
-        let rest = (cut_off + 1) % 3;
-        let mut inside = cluster.connect(cut_off);
+    assert_eq!(cluster.connect(follower).run("SET known yes"), ok());
+    for (name, isolated) in [("the leader", Some(leader)), ("a follower", None)] {
+        let isolated = isolated.unwrap_or_else(|| cluster.follower());
+        let rest = (isolated + 1) % 3;
+        let mut inside = cluster.connect(isolated);
         let mut outside = cluster.connect(rest);
-        assert_eq!(inside.ask("SET shared 1"), ok());
-        cluster.network().isolate(cut_off);
-        expect_refusals(&cluster, cut_off, name);
+        assert_eq!(inside.run("SET shared 1"), ok());
+        cluster.network().isolate(isolated);
+        expect_refusals(&cluster, isolated, name);
         cluster.await_some("the majority writes", |cluster| {
-            (cluster.ask(rest, "SET shared 2") == Some(ok())).then_some(())
+            (cluster.try_run(rest, "SET shared 2") == Some(ok())).then_some(())
         });
-        assert_eq!(outside.ask("GET shared"), bulk("2"));
+        assert_eq!(outside.run("GET shared"), bulk("2"));
         // Whoever asks for stale reads has them.
-        let stale = inside.ask("WITH CONSISTENCY stale GET shared");
+        let stale = inside.run("WITH CONSISTENCY stale GET shared");
         assert_eq!(stale, bulk("1"), "{name}");
         cluster.network().heal();
         cluster.wait_for_all(3);
-        assert_eq!(inside.ask("GET shared"), bulk("2"), "{name}");
+        assert_eq!(inside.run("GET shared"), bulk("2"), "{name}");
         // What was refused for certain did not happen.
-        let cut = inside.ask("GET cut");
+        let cut = inside.run("GET cut");
         assert!(cut == Value::Nil || cut == bulk("1"), "{name}: {cut:?}");
         assert_eq!(
-            inside.ask("DEL cut").int().min(1),
+            inside.run("DEL cut").int().min(1),
             i64::from(cut != Value::Nil)
         );
         cluster.expect_equal_digests();
@@ -129,11 +129,11 @@ fn a_minority_refuses_and_the_majority_goes_on() {
 }
 
 #[test]
-fn the_last_one_standing_refuses() {
+fn the_last_surviving_node_rejects_requests() {
     let mut cluster = Cluster::of_three(&[]);
     let leader = cluster.leader();
     let mut connection = cluster.connect(leader);
-    assert_eq!(connection.ask("SET known yes"), ok());
+    assert_eq!(connection.run("SET known yes"), ok());
     for node in (0..3).filter(|node| *node != leader) {
         cluster.kill(node);
     }
@@ -142,13 +142,13 @@ fn the_last_one_standing_refuses() {
         cluster.start(node, &[]);
     }
     cluster.wait_for_all(3);
-    assert_eq!(connection.ask("GET known"), bulk("yes"));
-    assert_eq!(connection.ask("SET known still"), ok());
+    assert_eq!(connection.run("GET known"), bulk("yes"));
+    assert_eq!(connection.run("SET known still"), ok());
 }
 
 #[test]
-fn another_secret_is_no_admission() {
-    let mut cluster = Cluster::together(4, 1, &[]);
+fn a_node_with_the_wrong_secret_cannot_join() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
     let peers = cluster.peers(3);
     for node in 0..3 {
         let args = [
@@ -177,17 +177,17 @@ fn another_secret_is_no_admission() {
         });
         assert_eq!(cluster.field(3, "raft_voters"), "", "{secret:?}");
         cluster.await_some("it says why", |cluster| {
-            let said = cluster.said(3);
-            let why = "refused: cluster-secret mismatch";
-            (said.contains("still waiting") && said.contains(why)).then_some(())
+            let output = cluster.output(3);
+            let reason = "refused: cluster-secret mismatch";
+            (output.contains("still waiting") && output.contains(reason)).then_some(())
         });
-        let refused = asked(&mut cluster.connect(3), "SET a 1");
+        let refused = run_timed(&mut cluster.connect(3), "SET a 1");
         assert!(is_error(&refused, &["LOADING"]), "{refused:?}");
         cluster.stop(3);
         cluster.wipe(3);
     }
-    assert_eq!(cluster.connect(0).ask("SET a 1"), ok());
+    assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     cluster.start(3, &["--join", &member, "--cluster-secret", "right"]);
     cluster.wait_for_all(4);
-    assert_eq!(cluster.connect(3).ask("GET a"), bulk("1"));
+    assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::client::Run;
-use crate::kit::{Cluster, Seed, Way};
+use crate::kit::{Cluster, LinkFaults, SeededRng};
 
 /// Something that goes wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Fault {
 }
 
 /// Those that need nothing but processes.
-pub const OF_PROCESSES: [Fault; 8] = [
+pub const PROCESS_FAULTS: [Fault; 8] = [
     Fault::KillLeader,
     Fault::KillFollower,
     Fault::PauseLeader,
@@ -49,7 +49,7 @@ pub const OF_PROCESSES: [Fault; 8] = [
 ];
 
 /// Those of the network between nodes that live apart.
-pub const OF_NETWORK: [Fault; 8] = [
+pub const NETWORK_FAULTS: [Fault; 8] = [
     Fault::IsolateLeader,
     Fault::MuteLeader,
     Fault::Bridge,
@@ -71,40 +71,40 @@ impl Fault {
 pub struct Nemesis<'run> {
     pub cluster: Cluster,
     pub run: &'run Run,
-    pub seed: Seed,
+    pub rng: SeededRng,
     /// A small disk below the last node.
     pub disk: Option<&'run Path>,
     /// What was done when, in microseconds of the run.
-    pub struck: Vec<(Fault, i64, i64)>,
-    pub checkpoints_taken: usize,
-    pub taken_before: [usize; 3],
+    pub injected: Vec<(Fault, i64, i64)>,
+    pub checkpoints_installed: usize,
+    pub installed_before: [usize; 3],
 }
 
 impl Nemesis<'_> {
     /// One fault, from its beginning until all nodes serve again.
-    pub fn strike(&mut self, fault: Fault, hold: Duration) {
-        let begun = self.run.now_us();
+    pub fn run_fault(&mut self, fault: Fault, hold: Duration) {
+        let started = self.run.now_us();
         let leader = self.cluster.leader();
-        let node = self.bring_about(fault, leader);
-        std::thread::sleep(hold + Duration::from_millis(self.seed.below(400)));
-        self.mend(fault, node);
+        let node = self.inject(fault, leader);
+        std::thread::sleep(hold + Duration::from_millis(self.rng.below(400)));
+        self.heal(fault, node);
         self.cluster.wait_for_all(self.cluster.count());
-        self.struck.push((fault, begun, self.run.now_us()));
+        self.injected.push((fault, started, self.run.now_us()));
         for node in 0..self.cluster.count() {
-            let said = self.cluster.said(node);
-            let taken = said
+            let output = self.cluster.output(node);
+            let installed = output
                 .matches("installed a checkpoint from another node")
                 .count();
             // A node that is started anew begins to count from none.
-            self.checkpoints_taken += taken.saturating_sub(self.taken_before[node]);
-            self.taken_before[node] = taken;
+            self.checkpoints_installed += installed.saturating_sub(self.installed_before[node]);
+            self.installed_before[node] = installed;
         }
-        let took_ms = (self.run.now_us() - begun) / 1000;
+        let took_ms = (self.run.now_us() - started) / 1000;
         eprintln!("{fault:?} of node {node} (leader {leader}): {took_ms} ms");
     }
 
     /// Answers which node it met.
-    fn bring_about(&mut self, fault: Fault, leader: usize) -> usize {
+    fn inject(&mut self, fault: Fault, leader: usize) -> usize {
         let follower = self.cluster.follower();
         let other = self.cluster.count() - leader - follower;
         let cluster = &mut self.cluster;
@@ -121,26 +121,26 @@ impl Nemesis<'_> {
             Fault::IsolateLeader => cluster.network().isolate(leader),
             Fault::IsolateFollower => cluster.network().isolate(follower),
             Fault::MuteLeader => {
-                cluster.network().cut_one_way(leader, follower);
-                cluster.network().cut_one_way(leader, other);
+                cluster.network().partition_one_way(leader, follower);
+                cluster.network().partition_one_way(leader, other);
             }
             Fault::DeafLeader => {
-                cluster.network().cut_one_way(follower, leader);
-                cluster.network().cut_one_way(other, leader);
+                cluster.network().partition_one_way(follower, leader);
+                cluster.network().partition_one_way(other, leader);
             }
             Fault::MuteFollower => {
-                cluster.network().cut_one_way(follower, leader);
-                cluster.network().cut_one_way(follower, other);
+                cluster.network().partition_one_way(follower, leader);
+                cluster.network().partition_one_way(follower, other);
             }
-            Fault::Bridge => cluster.network().cut(leader, follower),
-            Fault::SplitFollowers => cluster.network().cut(follower, other),
-            Fault::PoorNetwork => cluster.network().make_all(Way {
-                is_cut: false,
+            Fault::Bridge => cluster.network().partition(leader, follower),
+            Fault::SplitFollowers => cluster.network().partition(follower, other),
+            Fault::PoorNetwork => cluster.network().set_all_links(LinkFaults {
+                is_partitioned: false,
                 lost_permille: 50,
                 delay: Duration::from_millis(10),
                 jitter: Duration::from_millis(20),
             }),
-            Fault::Transfer => drop(cluster.ask(follower, "RAFT TRANSFER")),
+            Fault::Transfer => drop(cluster.try_run(follower, "RAFT TRANSFER")),
             Fault::RollingRestart => self.restart_all(),
             Fault::FullDisk => {
                 let junk = self.disk.expect("a small disk").join("junk");
@@ -156,7 +156,7 @@ impl Nemesis<'_> {
         }
     }
 
-    fn mend(&mut self, fault: Fault, node: usize) {
+    fn heal(&mut self, fault: Fault, node: usize) {
         let cluster = &mut self.cluster;
         match fault {
             Fault::KillLeader | Fault::KillFollower => cluster.start(node, &[]),
@@ -165,7 +165,7 @@ impl Nemesis<'_> {
                 // However little was written: it is to need a checkpoint.
                 cluster.await_some("a log without its beginning", |cluster| {
                     let leader = cluster.leader();
-                    cluster.ask(leader, "RAFT SNAPSHOT")?;
+                    cluster.try_run(leader, "RAFT SNAPSHOT")?;
                     (cluster.number(leader, "raft_purged_index") > 0).then_some(())
                 });
                 let member = cluster.address(cluster.leader());

@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::client::{Client, Outcome, Run};
-use crate::kit::{Cluster, Entrance, Seed, Value};
+use crate::kit::{Cluster, NodeEndpoint, SeededRng, Value};
 
 const QUEUES: usize = 3;
 
 /// What one client did.
 #[derive(Default)]
-pub struct Work {
+pub struct QueueHistory {
     /// Jobs that it pushed, and those of which nobody knows.
     pushed: BTreeSet<u64>,
     unknown: BTreeSet<u64>,
     popped: Vec<u64>,
     /// Pops of which it did not hear what came.
-    pub unheard: usize,
+    pub pops_in_doubt: usize,
 }
 
 fn queue(number: usize) -> String {
@@ -25,48 +25,48 @@ fn queue(number: usize) -> String {
 }
 
 /// Pushes until it is over. No other client has this `number`.
-pub fn push(entrance: Entrance, number: u64, pause: Duration, run: &Run) -> Work {
-    let mut client = Client::of(entrance, run);
-    let (mut work, mut seed) = (Work::default(), Seed::new(number));
+pub fn push(endpoint: NodeEndpoint, number: u64, pause: Duration, run: &Run) -> QueueHistory {
+    let mut client = Client::of(endpoint, run);
+    let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
     let mut next = number << 32;
     while client.connect() {
         std::thread::sleep(pause);
         next += 1;
-        let to = queue(seed.below(QUEUES));
-        let lines = match seed.below(3) {
+        let to = queue(rng.below(QUEUES));
+        let lines = match rng.below(3) {
             0 => vec![format!("LPUSH {to} {next}")],
             1 => vec![format!("RPUSH {to} {next}")],
             _ => vec!["MULTI".into(), format!("RPUSH {to} {next}"), "EXEC".into()],
         };
-        match client.ask(&lines) {
+        match client.execute(&lines) {
             Outcome::Done(_) => {
-                work.pushed.insert(next);
+                history.pushed.insert(next);
             }
-            Outcome::Unknown => drop(work.unknown.insert(next)),
+            Outcome::Unknown => drop(history.unknown.insert(next)),
             Outcome::Refused => {}
         }
     }
-    work
+    history
 }
 
 /// Pops until it is over, and waits where there is nothing.
-pub fn pop(entrance: Entrance, number: u64, run: &Run) -> Work {
-    let mut client = Client::of(entrance, run);
-    let (mut work, mut seed) = (Work::default(), Seed::new(number));
+pub fn pop(endpoint: NodeEndpoint, number: u64, run: &Run) -> QueueHistory {
+    let mut client = Client::of(endpoint, run);
+    let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
     while client.connect() {
-        let (one, other) = (queue(seed.below(QUEUES)), queue(seed.below(QUEUES)));
-        let line = match seed.below(3) {
+        let (one, other) = (queue(rng.below(QUEUES)), queue(rng.below(QUEUES)));
+        let line = match rng.below(3) {
             0 => format!("BLPOP {one} {other} 0.4"),
             1 => format!("BRPOP {one} 0.2"),
             _ => format!("BLMPOP 0.3 2 {one} {other} LEFT"),
         };
-        match client.ask(&[line]) {
-            Outcome::Done(replies) => work.popped.extend(job(&replies[0])),
-            Outcome::Unknown => work.unheard += 1,
+        match client.execute(&[line]) {
+            Outcome::Done(replies) => history.popped.extend(job(&replies[0])),
+            Outcome::Unknown => history.pops_in_doubt += 1,
             Outcome::Refused => {}
         }
     }
-    work
+    history
 }
 
 /// The job that a pop brought, if there was one.
@@ -82,7 +82,7 @@ fn job(reply: &Value) -> Option<u64> {
 }
 
 /// Checks that no job came twice and none from nowhere. Answers how many are lost, and how many came.
-pub fn count_lost(all: &[Work], cluster: &Cluster) -> (usize, usize) {
+pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
     let mut seen = BTreeSet::new();
     let mut see = |job| assert!(seen.insert(job), "job {job} came twice");
     all.iter()
@@ -91,12 +91,12 @@ pub fn count_lost(all: &[Work], cluster: &Cluster) -> (usize, usize) {
     let popped = all.iter().map(|one| one.popped.len()).sum();
     for number in 0..QUEUES {
         let request = format!("LRANGE {} 0 -1", queue(number));
-        let left = cluster.connect(cluster.leader()).ask(&request);
-        let left = left
+        let remaining = cluster.connect(cluster.leader()).run(&request);
+        let remaining = remaining
             .elements()
             .iter()
             .map(|job| job.text().parse().unwrap());
-        left.for_each(&mut see);
+        remaining.for_each(&mut see);
     }
     let pushed: BTreeSet<u64> = all.iter().flat_map(|one| &one.pushed).copied().collect();
     for job in seen.difference(&pushed) {

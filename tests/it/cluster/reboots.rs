@@ -6,46 +6,48 @@ use crate::kit::{Cluster, Value, bulk, eventually, ok, program};
 
 const SETTING: &str = "cluster-vote-after-loss";
 
-fn is_marked(cluster: &Cluster, node: usize) -> bool {
-    let mark = std::fs::read_to_string(cluster.directory(node).join("log/mark"));
-    mark.unwrap().contains("relaxed 1")
+fn has_relaxed_marker(cluster: &Cluster, node: usize) -> bool {
+    let marker = std::fs::read_to_string(cluster.directory(node).join("log/mark"));
+    marker.unwrap().contains("relaxed 1")
 }
 
 fn await_value(cluster: &Cluster, node: usize) {
     eventually("the cluster serves", || {
-        cluster.ask(node, "GET k") == Some(bulk("v"))
+        cluster.try_run(node, "GET k") == Some(bulk("v"))
     });
 }
 
 #[test]
 fn a_majority_serves_after_a_power_loss_at_high() {
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.bootstrap(3);
     let mut follower = cluster.connect(cluster.follower());
     // Every kind of entry that no client asks for: expiry, a cached script, a digest.
-    assert_eq!(follower.ask("SET k v"), ok());
-    assert_eq!(follower.ask("SET brief v PX 1"), ok());
-    assert_eq!(follower.ask("EVAL_RO return(1) 0"), Value::Int(1));
+    assert_eq!(follower.run("SET k v"), ok());
+    assert_eq!(follower.run("SET brief v PX 1"), ok());
+    assert_eq!(follower.run("EVAL_RO return(1) 0"), Value::Int(1));
     eventually("expiry and a digest are logged", || {
         let leader = cluster.leader();
         cluster.info(leader, "stats", "expired_keys") == "1"
             && cluster.number(leader, "raft_digest_agreed_index") > 0
     });
-    assert!(!(0..3).any(|node| is_marked(&cluster, node)));
+    assert!(!(0..3).any(|node| has_relaxed_marker(&cluster, node)));
     (0..3).for_each(|node| cluster.reboot(node));
     (0..2).for_each(|node| cluster.start(node, &[]));
     await_value(&cluster, 0);
 }
 
 #[test]
-fn a_rebooted_leader_votes_once_its_weak_writes_are_old() {
+fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
     for backend in ["segment", "fjall"] {
         let mut cluster = Cluster::of_three(&["--log-backend", backend]);
-        let (leader, away) = (cluster.leader(), cluster.follower());
-        cluster.stop(away);
-        let reply = cluster.ask(leader, "WITH DURABILITY low SET k v");
+        let (leader, stopped) = (cluster.leader(), cluster.follower());
+        cluster.stop(stopped);
+        let reply = cluster.try_run(leader, "WITH DURABILITY low SET k v");
         assert_eq!(reply, Some(ok()));
-        eventually("the marker is cleared", || !is_marked(&cluster, leader));
+        eventually("the marker is cleared", || {
+            !has_relaxed_marker(&cluster, leader)
+        });
         cluster.reboot(leader);
         cluster.start(leader, &[]);
         await_value(&cluster, leader);
@@ -53,40 +55,40 @@ fn a_rebooted_leader_votes_once_its_weak_writes_are_old() {
 }
 
 #[test]
-fn a_possible_loss_is_named_with_its_remedy_everywhere() {
+fn a_withheld_vote_is_reported_with_its_remedy() {
     let mut cluster = Cluster::of_three(&["--durability", "low"]);
-    let (mut leader, away) = (cluster.leader(), cluster.follower());
-    cluster.stop(away);
+    let (mut leader, stopped) = (cluster.leader(), cluster.follower());
+    cluster.stop(stopped);
     // The marker stays set for two seconds, which a loaded machine may need for the kill.
     eventually("a reboot of the leader with its marker set", || {
         leader = cluster.leader();
-        let is_written = cluster.ask(leader, "SET k v") == Some(ok());
+        let is_written = cluster.try_run(leader, "SET k v") == Some(ok());
         cluster.pause(leader);
-        match is_written && is_marked(&cluster, leader) {
+        match is_written && has_relaxed_marker(&cluster, leader) {
             true => cluster.reboot(leader),
             false => cluster.resume(leader),
         }
         !cluster.is_running(leader)
     });
-    let other = 3 - leader - away;
+    let other = 3 - leader - stopped;
     cluster.start(leader, &[]);
     std::thread::scope(|scope| {
         for node in [leader, other] {
             let cluster = &cluster;
             scope.spawn(move || {
                 eventually("the error names the setting", || {
-                    let reply = cluster.ask(node, "GET k");
+                    let reply = cluster.try_run(node, "GET k");
                     matches!(reply, Some(Value::Error(text)) if text.contains(SETTING))
                 });
                 eventually("the log names the cause", || {
-                    cluster.said(node).contains("no leader can be elected")
+                    cluster.output(node).contains("no leader can be elected")
                 });
             });
         }
     });
     let mut status = Command::new(program());
     status.args(["status", &cluster.address(other)]);
-    cluster.beside(other, &mut status);
+    cluster.set_namespace(other, &mut status);
     let status = status.output().unwrap();
     let text = String::from_utf8_lossy(&status.stdout);
     let cause = format!("{}: does not vote", cluster.address(leader));
@@ -94,7 +96,7 @@ fn a_possible_loss_is_named_with_its_remedy_everywhere() {
     assert_eq!(status.status.code(), Some(4));
 
     cluster.stop(other);
-    let dry_run = cluster.run_to_end(other, &["--cluster-recover"]).output;
+    let dry_run = cluster.run_to_exit(other, &["--cluster-recover"]).output;
     let rebooted = format!("The rebooted nodes are {}.", cluster.address(leader));
     assert!(
         dry_run.contains(SETTING) && dry_run.contains(&rebooted),
@@ -109,21 +111,24 @@ fn a_possible_loss_is_named_with_its_remedy_everywhere() {
 
 /// The checkpoints are older than the setting, and the write is admitted before there is a leader.
 #[test]
-fn min_durability_binds_writes_that_wait_for_the_first_election() {
+fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
     let mut cluster = Cluster::of_three(&["--durability", "low"]);
     for node in 0..3 {
-        assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+        assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
     }
-    assert_eq!(cluster.ask(0, "CONFIG SET min-durability high"), Some(ok()));
+    assert_eq!(
+        cluster.try_run(0, "CONFIG SET min-durability high"),
+        Some(ok())
+    );
     eventually("no marker is set", || {
-        (0..3).all(|node| !is_marked(&cluster, node))
+        (0..3).all(|node| !has_relaxed_marker(&cluster, node))
     });
     (0..3).for_each(|node| cluster.kill(node));
     cluster.start(0, &[]);
     let mut client = cluster.connect(0);
-    let write = std::thread::spawn(move || while client.ask("SET k v") != ok() {});
+    let write = std::thread::spawn(move || while client.run("SET k v") != ok() {});
     cluster.start(1, &[]);
     eventually("the write", || write.is_finished());
-    assert!(!is_marked(&cluster, 0) && !is_marked(&cluster, 1));
+    assert!(!has_relaxed_marker(&cluster, 0) && !has_relaxed_marker(&cluster, 1));
     write.join().unwrap();
 }

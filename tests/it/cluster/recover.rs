@@ -1,20 +1,20 @@
 //! Nodes that are lost for good, and what an operator does then.
 
-use crate::kit::{Cluster, Ended, Value, bulk, ok};
+use crate::kit::{Cluster, NodeExit, Value, bulk, ok};
 
 /// What a node says that is asked to begin a new cluster and has to.
-fn expect_success(ended: Ended) -> String {
-    assert!(ended.status.success(), "{}", ended.output);
-    ended.output
+fn expect_success(exit: NodeExit) -> String {
+    assert!(exit.status.success(), "{}", exit.output);
+    exit.output
 }
 
 /// The disks of two of three nodes are gone, as far as anybody knows.
 #[test]
-fn a_survivor_begins_a_new_cluster() {
+fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     let mut cluster = Cluster::of_three(&[]);
-    cluster.await_id();
+    cluster.await_cluster_id();
     let peers = cluster.peers(3);
-    let first_line = ["--cluster-peers", &peers, "--expect", "3"];
+    let bootstrap_args = ["--cluster-peers", &peers, "--expect", "3"];
     let survivor = cluster.follower();
     let [one, other] = [1, 2].map(|step| (survivor + step) % 3);
     let lines: Vec<String> = (0..100).map(|n| format!("SET key:{n} {n}")).collect();
@@ -22,10 +22,10 @@ fn a_survivor_begins_a_new_cluster() {
     cluster.expect_equal_digests();
     let cluster_id = cluster.field(one, "raft_cluster_id");
     cluster.stop(survivor);
-    let refused = cluster.run_to_end(survivor, &["--cluster-recover", "--yes"]);
-    let says = "Together with this node they form a quorum";
+    let refused = cluster.run_to_exit(survivor, &["--cluster-recover", "--yes"]);
+    let expected = "Together with this node they form a quorum";
     assert!(
-        !refused.status.success() && refused.output.contains(says),
+        !refused.status.success() && refused.output.contains(expected),
         "{}",
         refused.output
     );
@@ -37,38 +37,38 @@ fn a_survivor_begins_a_new_cluster() {
     let old = cluster.directory(one).to_path_buf();
     cluster.move_directory(one, &old.with_extension("new"));
     // Shown twice: nothing was changed.
-    let shown =
-        [(); 2].map(|()| expect_success(cluster.run_to_end(survivor, &["--cluster-recover"])));
-    for shown in shown {
+    let dry_run =
+        [(); 2].map(|()| expect_success(cluster.run_to_exit(survivor, &["--cluster-recover"])));
+    for dry_run in dry_run {
         let last =
             |line: &str| line.contains("has a log up to entry") && line.contains("last written");
-        assert!(shown.lines().any(last), "{shown}");
+        assert!(dry_run.lines().any(last), "{dry_run}");
         assert_eq!(
-            shown.matches("a voter, is unreachable").count(),
+            dry_run.matches("a voter, is unreachable").count(),
             2,
-            "{shown}"
+            "{dry_run}"
         );
         assert!(
-            shown.contains("will be lost") && shown.contains("--yes"),
-            "{shown}"
+            dry_run.contains("will be lost") && dry_run.contains("--yes"),
+            "{dry_run}"
         );
     }
-    let recovered = cluster.run_to_end(survivor, &["--cluster-recover", "--yes"]);
+    let recovered = cluster.run_to_exit(survivor, &["--cluster-recover", "--yes"]);
     let recovered = expect_success(recovered);
     let joins = format!("--join {}", cluster.address(survivor));
     assert!(recovered.contains(&joins), "{recovered}");
 
     // Every node by the line that began the cluster.
-    cluster.start(survivor, &first_line);
+    cluster.start(survivor, &bootstrap_args);
     let mut connection = cluster.connect(survivor);
-    assert_eq!(connection.ask("GET key:99"), bulk("99"));
-    assert_eq!(connection.ask("SET key:99 new"), ok());
+    assert_eq!(connection.run("GET key:99"), bulk("99"));
+    assert_eq!(connection.run("SET key:99 new"), ok());
     for node in [one, other] {
-        cluster.start(node, &first_line);
+        cluster.start(node, &bootstrap_args);
     }
     cluster.wait_for_all(3);
-    assert_eq!(cluster.connect(one).ask("GET key:99"), bulk("new"));
-    assert_eq!(cluster.connect(other).ask("GET key:0"), bulk("0"));
+    assert_eq!(cluster.connect(one).run("GET key:99"), bulk("new"));
+    assert_eq!(cluster.connect(other).run("GET key:0"), bulk("0"));
     cluster.expect_equal_digests();
     let new_id = cluster.field(survivor, "raft_cluster_id");
     assert_ne!(new_id, cluster_id);
@@ -76,17 +76,18 @@ fn a_survivor_begins_a_new_cluster() {
     // An old member comes back with its disk.
     cluster.stop(one);
     cluster.move_directory(one, &old);
-    cluster.start(one, &first_line);
+    cluster.start(one, &bootstrap_args);
     cluster.await_some("it runs as what it was", |cluster| {
         (cluster.field(one, "raft_cluster_id") == cluster_id).then_some(())
     });
-    let refused = cluster.connect(one).ask("SET key:99 old");
+    let refused = cluster.connect(one).run("SET key:99 old");
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
-    assert_eq!(cluster.connect(survivor).ask("SET key:99 newer"), ok());
-    assert_eq!(cluster.connect(other).ask("GET key:99"), bulk("newer"));
+    assert_eq!(cluster.connect(survivor).run("SET key:99 newer"), ok());
+    assert_eq!(cluster.connect(other).run("GET key:99"), bulk("newer"));
     cluster.await_some("it says why it is alone", |cluster| {
-        let said = cluster.said(one);
-        said.contains("belongs to another cluster now")
+        let output = cluster.output(one);
+        output
+            .contains("belongs to another cluster now")
             .then_some(())
     });
     let voters = cluster.field(survivor, "raft_voters");
@@ -96,15 +97,15 @@ fn a_survivor_begins_a_new_cluster() {
     );
     let refused = cluster
         .connect(survivor)
-        .ask(&format!("RAFT ADDPEER {}", cluster.address(one)));
+        .run(&format!("RAFT ADDPEER {}", cluster.address(one)));
     assert!(refused.is_error("ERR "), "{refused:?}");
 }
 
 /// One that kept its data, and one that lost them, each by the line that `docs/recovery.md` gives.
 #[test]
-fn a_removed_node_comes_back() {
+fn a_removed_node_can_rejoin() {
     let mut cluster = Cluster::of_three(&[]);
-    cluster.await_id();
+    cluster.await_cluster_id();
     let (leader, node) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(leader);
     let (id, address) = (cluster.field(node, "raft_node_id"), cluster.address(node));
@@ -112,33 +113,33 @@ fn a_removed_node_comes_back() {
         let voters = cluster.field(leader, "raft_voters");
         voters.split(',').any(|voter| voter == id).then_some(())
     };
-    for is_told in [true, false] {
-        if !is_told {
+    for is_notified in [true, false] {
+        if !is_notified {
             // It does not even hear that it has no vote any more.
             cluster.kill(node);
         }
-        assert_eq!(connection.ask(&format!("RAFT REMOVEPEER {address}")), ok());
-        assert_eq!(connection.ask("SET a 1"), ok());
-        if is_told {
+        assert_eq!(connection.run(&format!("RAFT REMOVEPEER {address}")), ok());
+        assert_eq!(connection.run("SET a 1"), ok());
+        if is_notified {
             cluster.stop(node);
         }
         cluster.start(node, &["--join", &cluster.address(leader)]);
         cluster.await_some("it says what to do", |cluster| {
             cluster
-                .said(node)
+                .output(node)
                 .contains(&format!("add it again with RAFT ADDPEER {address}"))
                 .then_some(())
         });
-        assert_eq!(connection.ask(&format!("RAFT ADDPEER {address}")), ok());
+        assert_eq!(connection.run(&format!("RAFT ADDPEER {address}")), ok());
         cluster.await_some("it has a vote", |cluster| votes(cluster, &id));
-        assert_eq!(cluster.connect(node).ask("GET a"), bulk("1"));
+        assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
         cluster.expect_equal_digests();
     }
-    assert_eq!(connection.ask(&format!("RAFT REMOVEPEER {address}")), ok());
+    assert_eq!(connection.run(&format!("RAFT REMOVEPEER {address}")), ok());
     cluster.stop(node);
     cluster.wipe(node);
     cluster.start(node, &["--join", &cluster.address(leader)]);
     cluster.wait_for_all(3);
     assert_ne!(cluster.field(node, "raft_node_id"), id);
-    assert_eq!(cluster.connect(node).ask("GET a"), bulk("1"));
+    assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
 }

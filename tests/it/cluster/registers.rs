@@ -8,49 +8,51 @@ use std::time::Duration;
 use porcupine_rs::{CheckResult, Operation};
 
 use super::client::{Client, Outcome, Run};
-use crate::kit::{Entrance, Seed};
-use crate::order::key::{Act, Key, Name, answered, draw, expect_linearizable, with_a_stale_read};
+use crate::kit::{NodeEndpoint, SeededRng};
+use crate::order::key::{
+    KeyId, KeyModel, KeyOp, expect_linearizable, random_op, with_a_stale_read, with_result,
+};
 
 const KEYS: usize = 4;
 
 /// How many requests of all clients a key is used for: a slow machine has as much in a history as
 /// a fast one.
-const GENERATION: u64 = 220;
+const GENERATION_REQUESTS: u64 = 220;
 
 /// One client's part, until it is over. Answers its operations and when writes were acknowledged.
-pub fn act(
-    entrance: Entrance,
+pub fn run_client(
+    endpoint: NodeEndpoint,
     number: u64,
     seed: u64,
     run: &Run,
-) -> (Vec<Operation<Key>>, Vec<i64>) {
-    let mut client = Client::of(entrance, run);
-    let mut seed = Seed::new(seed ^ number << 32);
+) -> (Vec<Operation<KeyModel>>, Vec<i64>) {
+    let mut client = Client::of(endpoint, run);
+    let mut seed = SeededRng::new(seed ^ number << 32);
     let mut done = Vec::new();
     let mut writes = 0;
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(12_000)));
-        let name = Name(run.requests() / GENERATION, seed.below(KEYS));
+        let name = KeyId(run.requests() / GENERATION_REQUESTS, seed.below(KEYS));
         // Told apart by who wrote it and when, and so far from the next that counting up from one
         // never meets another.
         writes += 1;
         let value = (number as i64) << 44 | writes << 16;
-        let (words, asked) = draw(&mut seed, name, value);
-        let is_read = matches!(asked, Act::Get(_));
+        let (words, request) = random_op(&mut seed, name, value);
+        let is_read = matches!(request, KeyOp::Get(_));
         let call_time = run.now_us();
-        let outcome = client.ask(&[words]);
+        let outcome = client.execute(&[words]);
         let return_time = run.now_us();
         let (op, return_time) = match outcome {
             Outcome::Done(replies) => {
                 if !is_read {
-                    client.acknowledged();
+                    client.record_ack();
                 }
-                (answered(&asked, &replies[0]), return_time)
+                (with_result(&request, &replies[0]), return_time)
             }
             // A read that was not answered, a write that did not happen.
             Outcome::Unknown if is_read => continue,
             Outcome::Refused => continue,
-            Outcome::Unknown => (asked, i64::MAX),
+            Outcome::Unknown => (request, i64::MAX),
         };
         done.push(Operation {
             client_id: Some(number as u32),
@@ -64,8 +66,8 @@ pub fn act(
 }
 
 /// Checks that every key was linearizable, and that the check would have seen it otherwise.
-pub fn check(history: &[Operation<Key>]) {
+pub fn check(history: &[Operation<KeyModel>]) {
     expect_linearizable(history);
-    let spoilt = crate::order::key::check(&with_a_stale_read(history));
-    assert_ne!(spoilt, CheckResult::Ok);
+    let corrupted = crate::order::key::check(&with_a_stale_read(history));
+    assert_ne!(corrupted, CheckResult::Ok);
 }

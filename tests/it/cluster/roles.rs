@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::kit::{Cluster, Value, ok, shown};
+use crate::kit::{Cluster, Value, format_reply, ok};
 
 /// Waits until `node` serves at its present address, and checks that it does not become a voter.
 fn expect_learner(cluster: &Cluster, node: usize) {
     cluster.await_some("the node serves at its address", |cluster| {
-        let peers = shown(&cluster.ask(0, "RAFT PEERS")?);
-        let serves = cluster.ask(node, "GET absent") == Some(Value::Nil);
+        let peers = format_reply(&cluster.try_run(0, "RAFT PEERS")?);
+        let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
         (serves && peers.contains(&cluster.address(node))).then_some(())
     });
     // No event shows that a request is never made. A node that wants a vote asks five times in this time.
@@ -18,9 +18,9 @@ fn expect_learner(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn a_learner_stays_one_across_restarts() {
-    let mut cluster = Cluster::together(2, 1, &[]);
-    cluster.begin(1);
+fn a_learner_stays_a_learner_across_restarts() {
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    cluster.bootstrap(1);
     let first = cluster.address(0);
     let join = ["--join", &first];
     cluster.start(1, &join);
@@ -28,7 +28,7 @@ fn a_learner_stays_one_across_restarts() {
     let change = |cluster: &Cluster, line: &str| {
         let line = line.replace('%', &cluster.address(1));
         cluster.await_some(&line, |cluster| {
-            (cluster.ask(0, &line)? == ok()).then_some(())
+            (cluster.try_run(0, &line)? == ok()).then_some(())
         });
     };
     change(&cluster, "RAFT DEMOTE %");
@@ -53,8 +53,8 @@ fn a_learner_stays_one_across_restarts() {
 
 #[test]
 fn an_interrupted_join_is_completed_after_a_restart() {
-    let mut cluster = Cluster::together(4, 1, &[]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    cluster.bootstrap(1);
     let first = cluster.address(0);
     let witness = ["--join", &first, "--witness", "yes"];
     let await_voters = |cluster: &Cluster, count: usize| {
@@ -79,17 +79,17 @@ fn an_interrupted_join_is_completed_after_a_restart() {
 
 /// A stopped cluster in which only the leader and node 3 have the entry that adds node 3. Returns it with the followers.
 fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
-    let mut cluster = Cluster::together(5, 1, &[]);
+    let mut cluster = Cluster::on_loopback(5, 1, &[]);
     // The leader accepts a change for one election timeout after it has lost its quorum.
     let peers = cluster.peers(3);
-    let patient = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
-    (0..3).for_each(|node| cluster.start(node, &patient));
+    let args = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
+    (0..3).for_each(|node| cluster.start(node, &args));
     cluster.wait_for_all(3);
     let leader = cluster.leader();
     if has_checkpoint {
         cluster.await_some("a purged log", |cluster| {
-            cluster.ask(leader, &format!("SET filler {}", "x".repeat(1 << 20)))?;
-            cluster.ask(leader, "RAFT SNAPSHOT")?;
+            cluster.try_run(leader, &format!("SET filler {}", "x".repeat(1 << 20)))?;
+            cluster.try_run(leader, "RAFT SNAPSHOT")?;
             (cluster.number(leader, "raft_purged_index") > 0).then_some(())
         });
     }
@@ -129,7 +129,7 @@ fn a_lost_join_is_not_repeated_in_another_cluster() {
     cluster.start(4, &[]);
     cluster.start(3, &["--join", &cluster.address(4)]);
     cluster.await_some("the refusal", |cluster| {
-        let is_refused = cluster.said(3).contains("belongs to another cluster");
+        let is_refused = cluster.output(3).contains("belongs to another cluster");
         is_refused.then_some(())
     });
     assert_eq!(cluster.field(4, "raft_learners"), "");

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use crate::kit::{Cluster, Entrance, Seed, Value, Volume, bulk, ok, program, seed_of};
+use crate::kit::{
+    Cluster, NodeEndpoint, SeededRng, Value, Volume, bulk, ok, program, seed_from_env,
+};
 use crate::releases::{RELEASES, binary};
 
 /// Bounds the writers' traffic, whatever the number of rounds.
@@ -28,11 +30,11 @@ impl Writes {
         self.acknowledged.lock().unwrap().len()
     }
 
-    fn write(&self, entrance: &Entrance, writer: usize) {
+    fn write(&self, endpoint: &NodeEndpoint, writer: usize) {
         let mut connection = None;
         for number in (0..WRITES_MAX).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
             sleep(Duration::from_millis(5));
-            connection = connection.or_else(|| entrance.open(Duration::from_secs(15)).ok());
+            connection = connection.or_else(|| endpoint.open(Duration::from_secs(15)).ok());
             let key = format!("soak:{writer}:{number}");
             match connection
                 .as_mut()
@@ -48,11 +50,11 @@ impl Writes {
     /// Reads the node's own copy.
     fn verify(&self, cluster: &Cluster, node: usize) {
         let mut connection = cluster.connect(node);
-        assert_eq!(connection.ask("CLIENT CONSISTENCY stale"), ok());
+        assert_eq!(connection.run("CLIENT CONSISTENCY stale"), ok());
         for keys in self.acknowledged.lock().unwrap().chunks(500) {
             let values = Value::Array(keys.iter().map(|key| bulk(key.as_str())).collect());
             assert_eq!(
-                connection.ask(&format!("MGET {}", keys.join(" "))),
+                connection.run(&format!("MGET {}", keys.join(" "))),
                 values,
                 "node {node}"
             );
@@ -82,7 +84,7 @@ impl Benchmark {
             .args(line.split(' '))
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        cluster.beside(node, &mut command);
+        cluster.set_namespace(node, &mut command);
         Benchmark(command.spawn().unwrap())
     }
 }
@@ -95,45 +97,41 @@ impl Drop for Benchmark {
 }
 
 /// One disk fault, one partition and one pause, each still in force when the next begins.
-fn round(cluster: &mut Cluster, volumes: &[Volume], seed: &mut Seed) {
-    let wait = |seed: &mut Seed, ms: u64| sleep(Duration::from_millis(seed.below(ms)));
+fn round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRng) {
+    let wait = |rng: &mut SeededRng, ms: u64| sleep(Duration::from_millis(rng.below(ms)));
     let leader = cluster.leader();
-    let victim = |seed: &mut Seed| {
-        if seed.one_in(2) {
-            leader
-        } else {
-            seed.below(3)
-        }
+    let victim = |rng: &mut SeededRng| {
+        if rng.one_in(2) { leader } else { rng.below(3) }
     };
-    let _load = Benchmark::start(cluster, seed.below(3), 100_000);
-    wait(seed, 200);
-    let disks = match seed.one_in(2) {
+    let _load = Benchmark::start(cluster, rng.below(3), 100_000);
+    wait(rng, 200);
+    let disks = match rng.one_in(2) {
         true => vec![(leader + 1) % 3, (leader + 2) % 3],
-        false => vec![victim(seed)],
+        false => vec![victim(rng)],
     };
-    let degrade = *seed.pick(&[Volume::fill, Volume::fill, Volume::freeze]);
+    let degrade = *rng.pick(&[Volume::fill, Volume::fill, Volume::freeze]);
     disks.iter().for_each(|node| degrade(&volumes[*node]));
-    wait(seed, 1200);
-    let (cut, kind) = (victim(seed), seed.below(3u64));
-    for other in (0..3).filter(|other| *other != cut) {
+    wait(rng, 1200);
+    let (partitioned, kind) = (victim(rng), rng.below(3u64));
+    for other in (0..3).filter(|other| *other != partitioned) {
         match kind {
-            0 => cluster.network().cut_one_way(cut, other),
-            1 => cluster.network().cut_one_way(other, cut),
-            _ => cluster.network().cut(cut, other),
+            0 => cluster.network().partition_one_way(partitioned, other),
+            1 => cluster.network().partition_one_way(other, partitioned),
+            _ => cluster.network().partition(partitioned, other),
         }
     }
-    let paused = victim(seed);
+    let paused = victim(rng);
     // Not `Cluster::pause`, which would wait for threads that are stuck on a frozen disk.
     // SAFETY: no memory is involved, and the id is that of a child that was not waited for.
     unsafe { libc::kill(cluster.process_id(paused) as i32, libc::SIGSTOP) };
-    wait(seed, 2500);
+    wait(rng, 2500);
     cluster.resume(paused);
-    wait(seed, 300);
+    wait(rng, 300);
     cluster.network().heal();
-    wait(seed, 500);
+    wait(rng, 500);
     volumes.iter().for_each(Volume::thaw);
     // What waits for space dies with its process. The followers then elect without the old leader.
-    if seed.one_in(3) {
+    if rng.one_in(3) {
         (0..3).for_each(|node| cluster.kill(node));
         volumes.iter().for_each(Volume::free);
         (1..3).for_each(|step| cluster.start((leader + step) % 3, &[]));
@@ -153,7 +151,7 @@ fn soak(release: &str) {
         "--durability",
         "high",
     ];
-    let Some(cluster) = Cluster::apart(3, 1, &args) else {
+    let Some(cluster) = Cluster::with_network(3, 1, &args) else {
         return;
     };
     let mut cluster = cluster.with_cores(&[1, 2, 4]);
@@ -161,19 +159,19 @@ fn soak(release: &str) {
     let Some(volumes) = volumes else { return };
     (0..3).for_each(|node| cluster.move_directory(node, &volumes[node].path().join("data")));
     cluster.set_program(binary(release));
-    cluster.begin(3);
+    cluster.bootstrap(3);
     let writes = Arc::new(Writes::default());
     let stop = StopWriters(writes.clone());
     let writers = [0, 1, 2].map(|node| {
-        let (writes, entrance) = (writes.clone(), cluster.entrance(node));
-        spawn(move || writes.write(&entrance, node))
+        let (writes, endpoint) = (writes.clone(), cluster.endpoint(node));
+        spawn(move || writes.write(&endpoint, node))
     });
     let progress = |cluster: &Cluster, count: usize| {
         let goal = writes.count() + count;
         cluster.await_some("writes", |_| (writes.count() >= goal).then_some(()));
     };
     progress(&cluster, 200);
-    assert_eq!(cluster.connect(0).ask("SAVE"), ok());
+    assert_eq!(cluster.connect(0).run("SAVE"), ok());
     progress(&cluster, 200);
     (0..3).for_each(|node| cluster.kill(node));
 
@@ -182,9 +180,9 @@ fn soak(release: &str) {
     (0..3).for_each(|node| cluster.start(node, &[]));
     cluster.wait_for_all(3);
     let rounds = std::env::var("QUORATE_SOAK_ROUNDS").map_or(100, |text| text.parse().unwrap());
-    let mut seed = Seed::new(seed_of("QUORATE_SOAK_SEED"));
+    let mut rng = SeededRng::new(seed_from_env("QUORATE_SOAK_SEED"));
     for number in 1..=rounds {
-        round(&mut cluster, &volumes, &mut seed);
+        round(&mut cluster, &volumes, &mut rng);
         progress(&cluster, 10);
         eprintln!(
             "{release}: round {number}, {} writes acknowledged",

@@ -5,25 +5,27 @@ use std::time::Duration;
 use adya::Workload;
 
 use super::client::{Client, Outcome, Run};
-use crate::history::{Kind, Part};
-use crate::kit::{Entrance, Seed, Value};
-use crate::order::transaction::{Recorder, all_answered, answered, command, command_of_all, make};
+use crate::history::{Kind, MicroOp};
+use crate::kit::{NodeEndpoint, SeededRng, Value};
+use crate::order::transaction::{
+    Recorder, command, multi_key_command, random_transaction, with_result, with_results,
+};
 
 /// How many requests of all clients a generation of keys is in use for.
-const GENERATION: u64 = 150;
+const GENERATION_REQUESTS: u64 = 150;
 
 /// Makes and records transactions until it is over. Those of one process come one after another,
 /// but one that nobody knows about ends it: the next is another's.
-pub fn act(
-    entrance: Entrance,
+pub fn run_client(
+    endpoint: NodeEndpoint,
     number: u64,
     workload: Workload,
     seed: u64,
     recorder: &Recorder,
     run: &Run,
 ) {
-    let mut client = Client::of(entrance, run);
-    let mut seed = Seed::new(seed ^ number << 40);
+    let mut client = Client::of(endpoint, run);
+    let mut seed = SeededRng::new(seed ^ number << 40);
     let mut process = number;
     let mut values = 0;
     let pause_us = match workload {
@@ -33,18 +35,18 @@ pub fn act(
     };
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(pause_us)));
-        let generation = run.requests() / GENERATION;
-        let parts = make(&mut seed, workload, generation, number, &mut values);
-        recorder.note(process, Kind::Invoke, &parts);
+        let generation = run.requests() / GENERATION_REQUESTS;
+        let parts = random_transaction(&mut seed, workload, generation, number, &mut values);
+        recorder.record(process, Kind::Invoke, &parts);
         let outcome = match (workload, seed.below(3)) {
-            (Workload::RwRegister, 0..2) => many(&mut client, &parts),
+            (Workload::RwRegister, 0..2) => run_multi_key(&mut client, &parts),
             _ => transact(&mut client, &parts, &mut seed),
         };
         match outcome {
-            Some(Ok(done)) => recorder.note(process, Kind::Ok, &done),
-            Some(Err(Refused)) => recorder.note(process, Kind::Fail, &parts),
+            Some(Ok(done)) => recorder.record(process, Kind::Ok, &done),
+            Some(Err(Refused)) => recorder.record(process, Kind::Fail, &parts),
             None => {
-                recorder.note(process, Kind::Info, &parts);
+                recorder.record(process, Kind::Info, &parts);
                 process += 1000;
             }
         }
@@ -55,44 +57,48 @@ pub fn act(
 struct Refused;
 
 /// What became of a transaction; `None` where nobody knows.
-type Became = Option<Result<Vec<Part>, Refused>>;
+type TransactionOutcome = Option<Result<Vec<MicroOp>, Refused>>;
 
 /// MSET or MGET.
-fn many(client: &mut Client<'_>, parts: &[Part]) -> Became {
-    match client.ask(&[command_of_all(parts)]) {
-        Outcome::Done(replies) => Some(Ok(all_answered(parts, &replies[0]))),
+fn run_multi_key(client: &mut Client<'_>, parts: &[MicroOp]) -> TransactionOutcome {
+    match client.execute(&[multi_key_command(parts)]) {
+        Outcome::Done(replies) => Some(Ok(with_results(parts, &replies[0]))),
         Outcome::Refused => Some(Err(Refused)),
         Outcome::Unknown => None,
     }
 }
 
 /// MULTI and EXEC; now and then with a read before it that is watched.
-fn transact(client: &mut Client<'_>, parts: &[Part], seed: &mut Seed) -> Became {
+fn transact(
+    client: &mut Client<'_>,
+    parts: &[MicroOp],
+    seed: &mut SeededRng,
+) -> TransactionOutcome {
     let (mut done, mut rest) = (Vec::new(), parts);
-    if let Part::List(key, _) = parts[0]
+    if let MicroOp::List(key, _) = parts[0]
         && parts.len() > 1
         && seed.below(3) == 0
     {
         let watched = [format!("WATCH list:{key}"), command(&parts[0])];
-        let Outcome::Done(replies) = client.ask(&watched) else {
+        let Outcome::Done(replies) = client.execute(&watched) else {
             // Nothing was written.
-            client.forget();
+            client.disconnect();
             return Some(Err(Refused));
         };
         if replies[0] != crate::kit::ok() {
-            client.forget();
+            client.disconnect();
             return Some(Err(Refused));
         }
-        done.push(answered(&parts[0], &replies[1]));
+        done.push(with_result(&parts[0], &replies[1]));
         rest = &parts[1..];
     }
     let mut lines = vec!["MULTI".to_string()];
     lines.extend(rest.iter().map(command));
     lines.push("EXEC".to_string());
-    match client.ask(&lines) {
+    match client.execute(&lines) {
         Outcome::Done(replies) => match &replies[lines.len() - 1] {
             replies @ Value::Array(_) => {
-                done.extend(all_answered(rest, replies));
+                done.extend(with_results(rest, replies));
                 Some(Ok(done))
             }
             Value::Nil => Some(Err(Refused)),

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use quorate::catalog::version::NEWEST;
 
+use super::appends;
 use super::client::Run;
-use super::ledger;
-use crate::kit::{Cluster, SMALL, Value, bulk, integer, ok};
+use crate::kit::{Cluster, SMALL_LOG, Value, bulk, integer, ok};
 
-/// `catalog::version::PRETENDED`, with the version behind the newest.
+/// `catalog::version::OVERRIDE_VAR`, with the version behind the newest.
 const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "4");
 const _: () = assert!(NEWEST == 3, "raise NEXT");
 
@@ -48,18 +48,18 @@ fn upgrade(cluster: &mut Cluster) {
     replace(cluster, 1, true);
     replace(cluster, 1, false);
     expect_version(cluster, NEWEST);
-    let early = cluster.connect(0).ask(append);
+    let early = cluster.connect(0).run(append);
     let early = refusal(&early);
     let required = format!("requires cluster version {}", NEWEST + 1);
     assert!(early.contains(&required), "{early}");
-    let unknown = cluster.connect(2).ask(append);
+    let unknown = cluster.connect(2).run(append);
     assert!(refusal(&unknown).contains("unknown command"), "{unknown:?}");
     replace(cluster, 1, true);
     expect_version(cluster, NEWEST);
     replace(cluster, 2, true);
     expect_version(cluster, NEWEST + 1);
     for node in 0..3 {
-        let reply = cluster.connect(node).ask(append);
+        let reply = cluster.connect(node).run(append);
         assert_eq!(reply, integer(1 + node as i64));
     }
 }
@@ -67,31 +67,32 @@ fn upgrade(cluster: &mut Cluster) {
 /// Whoever joins has the cluster's settings, though its own say otherwise: they come with the
 /// checkpoint that it is sent.
 #[test]
-fn settings_of_the_cluster_reach_who_joins() {
-    let mut cluster = Cluster::together(2, 1, &SMALL);
-    cluster.begin(1);
+fn a_joining_node_adopts_cluster_wide_settings() {
+    let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG);
+    cluster.bootstrap(1);
     let mut client = cluster.connect(0);
-    assert_eq!(client.ask("CONFIG SET hash-max-listpack-entries 3"), ok());
+    assert_eq!(client.run("CONFIG SET hash-max-listpack-entries 3"), ok());
     let filler = "x".repeat(100_000);
     cluster.await_some("the log to be cut", |cluster| {
         assert_eq!(
-            cluster.connect(0).ask(&format!("SET filler {filler}")),
+            cluster.connect(0).run(&format!("SET filler {filler}")),
             ok()
         );
         (cluster.number(0, "raft_purged_index") > 10).then_some(())
     });
     let join = ["--join", &cluster.address(0)];
-    let own = ["--hash-max-listpack-entries", "9"];
-    cluster.start(1, &[join, own].concat());
+    let local_setting = ["--hash-max-listpack-entries", "9"];
+    cluster.start(1, &[join, local_setting].concat());
     cluster.wait_for_all(2);
     assert!(cluster.number(1, "raft_snapshots_taken") > 0);
-    let shown = cluster
+    let reply = cluster
         .connect(1)
-        .ask("CONFIG GET hash-max-listpack-entries");
-    assert_eq!(shown.elements()[1], bulk("3"));
+        .run("CONFIG GET hash-max-listpack-entries");
+    assert_eq!(reply.elements()[1], bulk("3"));
     cluster.await_some("it says so", |cluster| {
-        let said = cluster.said(1);
-        said.contains(r#"ignoring "hash-max-listpack-entries 9""#)
+        let output = cluster.output(1);
+        output
+            .contains(r#"ignoring "hash-max-listpack-entries 9""#)
             .then_some(())
     });
 }
@@ -99,32 +100,32 @@ fn settings_of_the_cluster_reach_who_joins() {
 #[test]
 fn a_cluster_is_upgraded_node_by_node() {
     let mut cluster = Cluster::of_three(&[]);
-    let run = Run::begin();
-    let ledgers = std::thread::scope(|scope| {
+    let run = Run::start();
+    let histories = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| {
-                let (entrance, run) = (cluster.entrance(number), &run);
+                let (endpoint, run) = (cluster.endpoint(number), &run);
                 let pause = Duration::from_millis(2);
-                scope.spawn(move || ledger::act(entrance, number, 10, pause, run))
+                scope.spawn(move || appends::run_client(endpoint, number, 10, pause, run))
             })
             .collect();
         // Also where this panics the clients have to end.
         let upgraded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             upgrade(&mut cluster);
         }));
-        run.ending.store(true, Ordering::SeqCst);
-        let ledgers: Vec<_> = clients.into_iter().map(|one| one.join()).collect();
+        run.stopping.store(true, Ordering::SeqCst);
+        let histories: Vec<_> = clients.into_iter().map(|thread| thread.join()).collect();
         if let Err(panic) = upgraded {
             std::panic::resume_unwind(panic);
         }
-        ledgers
+        histories
     });
     cluster.expect_equal_digests();
-    for ledger in ledgers {
-        let ledger = ledger.expect("a client's account");
-        assert!(ledger.count() > 0);
+    for history in histories {
+        let history = history.expect("a client's account");
+        assert!(history.count() > 0);
         for node in 0..3 {
-            assert_eq!(ledger.missing(&cluster, node), 0, "on node {node}");
+            assert_eq!(history.missing(&cluster, node), 0, "on node {node}");
         }
     }
 
@@ -132,11 +133,11 @@ fn a_cluster_is_upgraded_node_by_node() {
     let advice = "start this node with the build that the cluster's other nodes run";
     cluster.stop(2);
     cluster.start_with(2, &[], None);
-    cluster.expect_end(2, advice);
+    cluster.expect_failure(2, advice);
     cluster.wipe(2);
     cluster.start_with(2, &["--join", &cluster.address(0)], None);
     cluster.await_some("the node is told why", |cluster| {
-        let said = cluster.said(2);
-        (said.contains("still waiting to join") && said.contains(advice)).then_some(())
+        let output = cluster.output(2);
+        (output.contains("still waiting to join") && output.contains(advice)).then_some(())
     });
 }

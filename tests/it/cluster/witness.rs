@@ -4,15 +4,15 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::appends::{self, AppendHistory};
 use super::client::Run;
-use super::ledger::{self, Ledger};
-use crate::kit::{Cluster, SMALL, Value, bulk, ok};
+use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
 /// The first address, so that it is another one that begins the cluster.
 const WITNESS: usize = 0;
 
 /// How long a leader is waited for: a node that gets no CPU for a while is not to count as lost.
-const PATIENT: [&str; 4] = [
+const SLOW_ELECTION: [&str; 4] = [
     "--cluster-election-ms",
     "1000",
     "--cluster-heartbeat-ms",
@@ -23,21 +23,24 @@ const PATIENT: [&str; 4] = [
 const SECRET: &str = "known-to-those-with-data";
 
 fn two_and_a_witness(args: &[&str]) -> Cluster {
-    let mut cluster = Cluster::together(3, 1, &[&PATIENT, args].concat());
+    let mut cluster = Cluster::on_loopback(3, 1, &[&SLOW_ELECTION, args].concat());
     let peers = cluster.peers(3);
     for node in 0..3 {
-        cluster.start(node, &["--cluster-peers", &peers, "--witness", kind(node)]);
+        cluster.start(
+            node,
+            &["--cluster-peers", &peers, "--witness", witness_flag(node)],
+        );
     }
     cluster.wait_for_all(3);
     cluster
 }
 
-fn kind(node: usize) -> &'static str {
+fn witness_flag(node: usize) -> &'static str {
     if node == WITNESS { "yes" } else { "no" }
 }
 
 /// Waits until both nodes with data, where they run, and the witness have all of the log.
-fn wait_until_whole(cluster: &Cluster) {
+fn await_caught_up(cluster: &Cluster) {
     cluster.await_some("all have all", |cluster| {
         let last = cluster.number(cluster.leader(), "raft_last_index");
         let has = |node| cluster.number(node, "raft_applied_index") >= last;
@@ -46,22 +49,22 @@ fn wait_until_whole(cluster: &Cluster) {
 }
 
 /// Loses one node while clients write through the others, and goes on.
-fn lose(cluster: &mut Cluster, lost: usize, ledgers: &mut Vec<Ledger>) {
-    wait_until_whole(cluster);
-    let run = Run::begin();
+fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<AppendHistory>) {
+    await_caught_up(cluster);
+    let run = Run::start();
     let acknowledged = |count: u64| {
         let before = run.done.load(Ordering::Relaxed);
-        let begun = Instant::now();
+        let started = Instant::now();
         while run.done.load(Ordering::Relaxed) < before + count {
-            assert!(begun.elapsed() < Duration::from_secs(60), "writes wait");
+            assert!(started.elapsed() < Duration::from_secs(60), "writes wait");
             std::thread::sleep(Duration::from_millis(5));
         }
     };
-    let written: Vec<Ledger> = std::thread::scope(|scope| {
+    let written: Vec<AppendHistory> = std::thread::scope(|scope| {
         let clients = (1..3).map(|node| {
-            let (entrance, run) = (cluster.entrance(node), &run);
-            let (number, pause) = (ledgers.len() + node, Duration::from_millis(8));
-            scope.spawn(move || ledger::act(entrance, number, 500, pause, run))
+            let (endpoint, run) = (cluster.endpoint(node), &run);
+            let (number, pause) = (histories.len() + node, Duration::from_millis(8));
+            scope.spawn(move || appends::run_client(endpoint, number, 500, pause, run))
         });
         let clients: Vec<_> = clients.collect();
         let plan = || {
@@ -70,27 +73,27 @@ fn lose(cluster: &mut Cluster, lost: usize, ledgers: &mut Vec<Ledger>) {
             acknowledged(50);
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(plan));
-        run.ending.store(true, Ordering::SeqCst);
-        let ledgers = clients.into_iter().map(|one| one.join().expect("a ledger"));
-        let ledgers = ledgers.collect();
+        run.stopping.store(true, Ordering::SeqCst);
+        let histories = clients.into_iter().map(|one| one.join().expect("a ledger"));
+        let histories = histories.collect();
         if let Err(failure) = result {
             std::panic::resume_unwind(failure);
         }
-        ledgers
+        histories
     });
-    ledgers.extend(written);
-    cluster.start(lost, &["--witness", kind(lost)]);
+    histories.extend(written);
+    cluster.start(lost, &["--witness", witness_flag(lost)]);
     cluster.wait_for_all(3);
 }
 
 /// Whether a file below `directory` has these bytes.
-fn holds(directory: &Path, bytes: &[u8]) -> bool {
+fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
     let entries = std::fs::read_dir(directory).expect("a folder");
     entries
         .map(|entry| entry.expect("an entry").path())
         .any(|path| {
             if path.is_dir() {
-                return holds(&path, bytes);
+                return any_file_contains(&path, bytes);
             }
             let content = std::fs::read(&path).unwrap_or_default();
             content.windows(bytes.len()).any(|window| window == bytes)
@@ -98,36 +101,39 @@ fn holds(directory: &Path, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn each_of_two_nodes_and_a_witness_may_be_lost() {
-    let mut cluster = two_and_a_witness(&SMALL);
+fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
+    let mut cluster = two_and_a_witness(&SMALL_LOG);
     let mut connection = cluster.connect(1);
-    assert_eq!(connection.ask(&format!("SET secret {SECRET}")), ok());
-    let mut ledgers = Vec::new();
-    lose(&mut cluster, WITNESS, &mut ledgers);
+    assert_eq!(connection.run(&format!("SET secret {SECRET}")), ok());
+    let mut histories = Vec::new();
+    kill_under_load(&mut cluster, WITNESS, &mut histories);
     let follower = 3 - cluster.leader();
-    lose(&mut cluster, follower, &mut ledgers);
+    kill_under_load(&mut cluster, follower, &mut histories);
     for _ in 0..2 {
         let leader = cluster.leader();
-        lose(&mut cluster, leader, &mut ledgers);
+        kill_under_load(&mut cluster, leader, &mut histories);
     }
-    wait_until_whole(&cluster);
+    await_caught_up(&cluster);
     for node in [1, 2] {
-        let missing = ledgers.iter().map(|one| one.missing(&cluster, node));
+        let missing = histories.iter().map(|one| one.missing(&cluster, node));
         assert_eq!(missing.sum::<usize>(), 0, "lost on node {node}");
-        assert_eq!(cluster.connect(node).ask("GET secret"), bulk(SECRET));
+        assert_eq!(cluster.connect(node).run("GET secret"), bulk(SECRET));
     }
     cluster.stop(1);
-    assert!(holds(cluster.directory(1), SECRET.as_bytes()));
-    assert!(!holds(cluster.directory(WITNESS), SECRET.as_bytes()));
+    assert!(any_file_contains(cluster.directory(1), SECRET.as_bytes()));
+    assert!(!any_file_contains(
+        cluster.directory(WITNESS),
+        SECRET.as_bytes()
+    ));
 }
 
 #[test]
-fn a_witness_serves_no_data_and_counts_as_no_copy() {
-    let mut cluster = two_and_a_witness(&SMALL);
+fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
+    let mut cluster = two_and_a_witness(&SMALL_LOG);
     let leader = cluster.leader();
     let address = cluster.address(WITNESS);
     let mut witness = cluster.connect(WITNESS);
-    for (line, says) in [
+    for (line, prefix) in [
         ("GET a", "MOVED 15495 "),
         ("WITH CONSISTENCY stale GET a", "MOVED 15495 "),
         ("SET a 1", "MOVED 15495 "),
@@ -141,69 +147,70 @@ fn a_witness_serves_no_data_and_counts_as_no_copy() {
         ),
         ("ACL SETUSER joe on", "CLUSTERDOWN this node is a witness"),
     ] {
-        let refused = witness.ask(line);
-        assert!(refused.is_error(says), "{line}: {refused:?}");
+        let refused = witness.run(line);
+        assert!(refused.is_error(prefix), "{line}: {refused:?}");
     }
-    assert_eq!(witness.ask("RAFT STATE").text(), "witness");
+    assert_eq!(witness.run("RAFT STATE").text(), "witness");
     let mut connection = cluster.connect(leader);
-    assert_eq!(connection.ask("SET a 1"), ok());
-    assert_eq!(connection.ask("WAIT 2 300"), Value::Int(1));
-    let refused = connection.ask(&format!("RAFT TRANSFER {address}"));
+    assert_eq!(connection.run("SET a 1"), ok());
+    assert_eq!(connection.run("WAIT 2 300"), Value::Int(1));
+    let refused = connection.run(&format!("RAFT TRANSFER {address}"));
     assert!(refused.is_error("ERR node"), "{refused:?}");
     let port = address.split(':').next_back().unwrap();
-    let slots = format!("{:?}", connection.ask("CLUSTER SLOTS"));
+    let slots = format!("{:?}", connection.run("CLUSTER SLOTS"));
     assert!(!slots.contains(port), "{slots}");
 
     // Nobody misses it at `all`, and behind a log that is gone it needs no more than a place.
     cluster.kill(WITNESS);
-    assert_eq!(connection.ask("WITH DURABILITY all SET a 2"), ok());
+    assert_eq!(connection.run("WITH DURABILITY all SET a 2"), ok());
     let last = cluster.number(leader, "raft_last_index");
     let filler = "x".repeat(100_000);
     let lines: Vec<String> = (0..60).map(|n| format!("SET key:{n} {filler}")).collect();
     connection.pipeline(&lines).unwrap();
-    assert_eq!(connection.ask("RAFT SNAPSHOT"), ok());
+    assert_eq!(connection.run("RAFT SNAPSHOT"), ok());
     cluster.await_some("the log goes", |cluster| {
         (cluster.number(leader, "raft_purged_index") > last).then_some(())
     });
     cluster.start(WITNESS, &["--witness", "yes"]);
-    wait_until_whole(&cluster);
+    await_caught_up(&cluster);
     assert!(cluster.number(WITNESS, "raft_snapshots_taken") > 0);
     cluster.kill(3 - leader);
-    assert_eq!(connection.ask("SET a 3"), ok());
+    assert_eq!(connection.run("SET a 3"), ok());
     cluster.kill(WITNESS);
     cluster.start(WITNESS, &["--witness", "yes"]);
     cluster.leader();
-    assert_eq!(cluster.connect(leader).ask("GET a"), bulk("3"));
+    assert_eq!(cluster.connect(leader).run("GET a"), bulk("3"));
 
     cluster.kill(WITNESS);
     cluster.start(WITNESS, &[]);
-    cluster.expect_end(WITNESS, "belongs to a witness");
+    cluster.expect_failure(WITNESS, "belongs to a witness");
 }
 
 /// What the witness has seen is on a disk that is gone: the other node does not lead as if nothing were missing, and
 /// an operator has the last word.
 #[test]
-fn what_only_a_lost_node_had_is_not_forgotten() {
+fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
     let mut cluster = two_and_a_witness(&[]);
     let peers = cluster.peers(3);
     let (lost, survivor) = (cluster.leader(), 3 - cluster.leader());
     let mut connection = cluster.connect(lost);
-    assert_eq!(connection.ask("SET a old"), ok());
-    wait_until_whole(&cluster);
+    assert_eq!(connection.run("SET a old"), ok());
+    await_caught_up(&cluster);
     cluster.kill(survivor);
-    assert_eq!(connection.ask("SET a new"), ok());
+    assert_eq!(connection.run("SET a new"), ok());
     cluster.kill(lost);
     cluster.start(survivor, &[]);
     cluster.await_some("it says why nobody leads", |cluster| {
-        let said = cluster.said(survivor);
-        said.contains("no reachable node can be elected")
+        let output = cluster.output(survivor);
+        output
+            .contains("no reachable node can be elected")
             .then_some(())
     });
-    let refused = cluster.connect(survivor).ask("GET a");
+    let refused = cluster.connect(survivor).run("GET a");
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
     cluster.stop(survivor);
 
-    let refused = cluster.run_to_end(survivor, &["--cluster-recover"]);
+    let refused = cluster.run_to_exit(survivor, &["--cluster-recover"]);
     assert!(
         refused.output.contains("a witness, is reachable"),
         "{}",
@@ -214,14 +221,14 @@ fn what_only_a_lost_node_had_is_not_forgotten() {
         "{}",
         refused.output
     );
-    let recovered = cluster.run_to_end(survivor, &["--cluster-recover", "--yes"]);
+    let recovered = cluster.run_to_exit(survivor, &["--cluster-recover", "--yes"]);
     assert!(recovered.status.success(), "{}", recovered.output);
     cluster.start(survivor, &[]);
-    assert_eq!(cluster.connect(survivor).ask("GET a"), bulk("old"));
+    assert_eq!(cluster.connect(survivor).run("GET a"), bulk("old"));
     cluster.kill(WITNESS);
     for node in [WITNESS, lost] {
         cluster.wipe(node);
-        let args = ["--cluster-peers", &peers, "--witness", kind(node)];
+        let args = ["--cluster-peers", &peers, "--witness", witness_flag(node)];
         cluster.start(node, &args);
     }
     cluster.wait_for_all(3);
@@ -229,29 +236,29 @@ fn what_only_a_lost_node_had_is_not_forgotten() {
 
 /// A write waits for the other zone; not for one that is lost.
 #[test]
-fn a_write_is_in_two_zones_while_there_are_two() {
-    let mut cluster = Cluster::together(3, 1, &PATIENT);
+fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
+    let mut cluster = Cluster::on_loopback(3, 1, &SLOW_ELECTION);
     let peers = cluster.peers(3);
     for (node, zone) in ["large", "large", "small"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--zone", zone]);
     }
     cluster.wait_for_all(3);
     if cluster.leader() == 2 {
-        let handed = cluster
+        let reply = cluster
             .connect(2)
-            .ask(&format!("RAFT TRANSFER {}", cluster.address(0)));
-        assert_eq!(handed, ok());
+            .run(&format!("RAFT TRANSFER {}", cluster.address(0)));
+        assert_eq!(reply, ok());
     }
     let leader = cluster.leader();
     assert_eq!(cluster.field(leader, "raft_zone"), "large");
     let mut connection = cluster.connect(leader);
-    assert_eq!(connection.ask("SET a 1"), ok());
+    assert_eq!(connection.run("SET a 1"), ok());
     cluster.pause(2);
-    let begun = Instant::now();
-    assert_eq!(connection.ask("SET a 2"), ok());
-    let waited = begun.elapsed();
+    let started = Instant::now();
+    assert_eq!(connection.run("SET a 2"), ok());
+    let waited = started.elapsed();
     assert!(waited > Duration::from_millis(500), "{waited:?}");
-    assert_eq!(connection.ask("SET a 3"), ok());
+    assert_eq!(connection.run("SET a 3"), ok());
     cluster.resume(2);
     cluster.expect_equal_digests();
 }

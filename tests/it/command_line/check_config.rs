@@ -32,7 +32,7 @@ fn names(directory: &Path) -> Vec<std::ffi::OsString> {
 }
 
 #[test]
-fn it_refuses_what_a_start_refuses_in_the_same_words() {
+fn check_config_reports_the_same_errors_as_startup() {
     let long = "s".repeat(200);
     let tls = "--tls-cert-file text --tls-key-file text --tls-ca-cert-file text";
     for options in [
@@ -68,8 +68,8 @@ fn it_refuses_what_a_start_refuses_in_the_same_words() {
         "--discover carrier:pigeon --expect 1",
         "--discover nats://127.0.0.1:1 --expect 1",
     ] {
-        let place = tempfile::tempdir().unwrap();
-        let path = |name: &str| place.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         fs::write(path("text"), "nonsense\n").unwrap();
         fs::create_dir(path("newer")).unwrap();
         fs::write(path("newer/version"), "999\n").unwrap();
@@ -78,25 +78,25 @@ fn it_refuses_what_a_start_refuses_in_the_same_words() {
         let options = options.replace("PORT", &free_port().to_string());
         let line = format!("--port {} --cores 1 {options}", free_port());
 
-        let before = names(place.path());
-        let checked = unprivileged(place.path(), &format!("check-config {line}"));
+        let before = names(directory.path());
+        let checked = unprivileged(directory.path(), &format!("check-config {line}"));
         assert_eq!(
-            (checked.code, names(place.path())),
+            (checked.code, names(directory.path())),
             (1, before),
             "{options}"
         );
-        let started = unprivileged(place.path(), &line);
+        let started = unprivileged(directory.path(), &line);
         let last = started.err.lines().last().unwrap();
-        let why = last.strip_prefix("quorate: ").expect(&started.err);
+        let message = last.strip_prefix("quorate: ").expect(&started.err);
         assert!(
-            checked.err.contains(&format!(" {why}\n")),
-            "{why}: {checked:?}"
+            checked.err.contains(&format!(" {message}\n")),
+            "{message}: {checked:?}"
         );
     }
 }
 
 #[test]
-fn it_reports_every_error_and_warning() {
+fn check_config_reports_every_error_and_warning() {
     let checked = quorate("check-config --aclfile missing --backup-dir s3:// --appendfsync no");
     checked.expect(1, "2 configuration errors");
     checked.expect(1, "backup-dir: missing bucket name");
@@ -107,30 +107,30 @@ fn it_reports_every_error_and_warning() {
 }
 
 #[test]
-fn it_creates_nothing() {
-    let place = tempfile::tempdir().unwrap();
+fn check_config_creates_no_files() {
+    let directory = tempfile::tempdir().unwrap();
     let line = "check-config --dir a/data --unixsocket a/data/socket --pidfile a/pid --logfile log \
                 --backup-dir backups --daemonize yes";
-    let checked = finish(&mut command(place.path(), line));
+    let checked = finish(&mut command(directory.path(), line));
     assert_eq!((checked.code, &checked.err[..]), (0, ""));
-    assert!(names(place.path()).is_empty());
+    assert!(names(directory.path()).is_empty());
 }
 
 #[test]
-fn it_works_beside_the_running_node() {
-    let (certificates, place) = (Certificates::new(), tempfile::tempdir().unwrap());
+fn check_config_works_while_the_node_runs() {
+    let (certificates, directory) = (Certificates::new(), tempfile::tempdir().unwrap());
     let mut args = certificates.arguments(free_port());
-    let socket = place.path().join("socket").display().to_string();
+    let socket = directory.path().join("socket").display().to_string();
     args.extend(["--unixsocket".into(), socket]);
     args.extend(["--http-port".into(), free_port().to_string()]);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
-    let data = server.wire().run("CONFIG GET dir").elements()[1].text();
+    let data = server.client().run("CONFIG GET dir").elements()[1].text();
     let file = format!("port {}\ndir {data}\n", server.port());
-    fs::write(place.path().join("node.conf"), file).unwrap();
+    fs::write(directory.path().join("node.conf"), file).unwrap();
 
     let line = format!("check-config node.conf {}", args.join(" "));
-    finish(&mut command(place.path(), &line)).expect(0, "the configuration is valid");
+    finish(&mut command(directory.path(), &line)).expect(0, "the configuration is valid");
     let line = format!("{line} --log-backend fjall");
-    finish(&mut command(place.path(), &line)).expect(1, "written with log-backend segment");
+    finish(&mut command(directory.path(), &line)).expect(1, "written with log-backend segment");
     quorate(&format!("status {}", args[args.len() - 3])).expect(0, "healthy");
 }

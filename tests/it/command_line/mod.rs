@@ -74,14 +74,14 @@ fn help_lists_every_tool_and_each_has_its_own() {
     }
     for tool in TOOLS {
         help.expect(0, &format!("\n  {tool} "));
-        let own = quorate(&format!("help {tool}"));
-        own.expect(0, &format!("Usage: quorate {tool}"));
-        assert_eq!(quorate(&format!("{tool} --help")).out, own.out);
+        let tool_help = quorate(&format!("help {tool}"));
+        tool_help.expect(0, &format!("Usage: quorate {tool}"));
+        assert_eq!(quorate(&format!("{tool} --help")).out, tool_help.out);
     }
 }
 
 #[test]
-fn mistakes_get_a_suggestion_and_status_1() {
+fn usage_errors_get_a_suggestion_and_status_1() {
     for (line, part) in [
         ("improt f --to h:1", "did you mean 'import'?"),
         ("checkconfig", "did you mean 'check-config'?"),
@@ -105,8 +105,8 @@ fn mistakes_get_a_suggestion_and_status_1() {
 
 #[test]
 fn a_configuration_file_may_have_the_name_of_a_new_tool() {
-    let place = tempfile::tempdir().unwrap();
-    let run = |line: &str| finish(&mut command(place.path(), line));
+    let directory = tempfile::tempdir().unwrap();
+    let run = |line: &str| finish(&mut command(directory.path(), line));
     for name in [
         "status",
         "help",
@@ -116,7 +116,7 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
         "improt",
     ] {
         // Only the server reads the file, and refuses this.
-        fs::write(place.path().join(name), "expect 3\n").unwrap();
+        fs::write(directory.path().join(name), "expect 3\n").unwrap();
         for line in [name, &format!("{name} --port 1"), &format!("{name} -")] {
             let refused = run(line);
             assert_eq!(
@@ -127,21 +127,21 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
     }
     // The server never took these.
     run("help verify").expect(0, "Usage: quorate verify");
-    fs::write(place.path().join("verify"), "expect 3\n").unwrap();
+    fs::write(directory.path().join("verify"), "expect 3\n").unwrap();
     run("verify").expect(1, "Usage: quorate verify");
-    let page = File::create(place.path().join("man")).unwrap();
+    let page = File::create(directory.path().join("man")).unwrap();
     // `--dir` and its missing value make a server fail at once.
-    finish(command(place.path(), "man --dir").stdout(page)).expect(1, "quorate man:");
+    finish(command(directory.path(), "man --dir").stdout(page)).expect(1, "quorate man:");
 }
 
 #[test]
 fn files_may_begin_with_a_dash_or_be_standard_input() {
-    let place = tempfile::tempdir().unwrap();
-    let path = place.path().join("-old.rdb");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("-old.rdb");
     fs::write(&path, EMPTY_RDB).unwrap();
     let line = "verify --user --help -old.rdb --tls --tls";
-    finish(&mut command(place.path(), line)).expect(0, "-old.rdb: 18 bytes");
-    let mut piped = command(place.path(), "verify -");
+    finish(&mut command(directory.path(), line)).expect(0, "-old.rdb: 18 bytes");
+    let mut piped = command(directory.path(), "verify -");
     finish(piped.stdin(File::open(path).unwrap())).expect(0, "standard input: 18 bytes");
 }
 
@@ -196,17 +196,17 @@ fn no_message_quotes_a_password() {
         "check-config --discover nats://me:s3cret@127.0.0.1:1 --expect 1",
     ] {
         let outcome = quorate(line);
-        let said = format!("{}{}", outcome.out, outcome.err);
-        assert!(outcome.code != 0 && !said.is_empty(), "{line}");
-        assert!(!said.contains("s3cret"), "{line}: {said}");
+        let output = format!("{}{}", outcome.out, outcome.err);
+        assert!(outcome.code != 0 && !output.is_empty(), "{line}");
+        assert!(!output.contains("s3cret"), "{line}: {output}");
     }
 }
 
 #[test]
 fn a_closed_pipe_changes_no_exit_status() {
     let server = Server::start(1, &[]);
-    server.wire().run("SET k v");
-    let (place, at) = (
+    server.client().run("SET k v");
+    let (directory, at) = (
         tempfile::tempdir().unwrap(),
         format!("127.0.0.1:{}", server.port()),
     );
@@ -233,18 +233,23 @@ fn a_closed_pipe_changes_no_exit_status() {
         let (closed, _peer) = std::os::unix::net::UnixStream::pair().unwrap();
         closed.shutdown(std::net::Shutdown::Write).unwrap();
         let closed = std::os::fd::OwnedFd::from(closed);
-        let mut command = command(place.path(), line);
+        let mut command = command(directory.path(), line);
         command.stdout(closed.try_clone().unwrap()).stderr(closed);
         assert_eq!(finish(&mut command).code, code, "{line}");
     }
     let full = File::options().write(true).open("/dev/full").unwrap();
-    finish(command(place.path(), "man").stdout(full)).expect(1, "cannot write to standard output");
+    finish(command(directory.path(), "man").stdout(full))
+        .expect(1, "cannot write to standard output");
 }
 
 #[test]
 fn bash_completes_tools_options_and_directives() {
-    let place = tempfile::tempdir().unwrap();
-    fs::write(place.path().join("script"), quorate("completions bash").out).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(
+        directory.path().join("script"),
+        quorate("completions bash").out,
+    )
+    .unwrap();
     let complete = r#"source ./script; COMP_WORDS=(quorate "$@"); COMP_CWORD=$#
         _quorate quorate "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo "${COMPREPLY[*]}""#;
     for (line, expected) in [
@@ -259,7 +264,7 @@ fn bash_completes_tools_options_and_directives() {
         let mut bash = Command::new("bash");
         bash.args(["-c", complete, "bash"]).args(line.split(' '));
         assert_eq!(
-            finish(bash.current_dir(&place)).out.trim(),
+            finish(bash.current_dir(&directory)).out.trim(),
             expected,
             "{line}"
         );
@@ -274,9 +279,9 @@ fn bash_completes_tools_options_and_directives() {
 
 #[test]
 fn there_is_a_man_page_for_the_server_and_each_tool() {
-    let place = tempfile::tempdir().unwrap();
-    finish(&mut command(place.path(), "man --dir man1")).expect(0, "");
-    let page = |name: &str| fs::read_to_string(place.path().join("man1").join(name)).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    finish(&mut command(directory.path(), "man --dir man1")).expect(0, "");
+    let page = |name: &str| fs::read_to_string(directory.path().join("man1").join(name)).unwrap();
     let server = page("quorate.1");
     assert_eq!(server, quorate("man").out);
     assert!(server.contains(r"\-\-durability") && server.contains(r"quorate\-import(1)"));

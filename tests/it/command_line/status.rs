@@ -16,10 +16,10 @@ fn parsed(outcome: &Outcome) -> Value {
     serde_json::from_str(&outcome.out).unwrap_or_else(|_| panic!("{outcome:?}"))
 }
 
-fn through(cluster: &Cluster, node: usize, options: &str) -> Outcome {
+fn status_via(cluster: &Cluster, node: usize, options: &str) -> Outcome {
     let line = format!("status {} --timeout 30 {options}", cluster.address(node));
     let mut command = command(Path::new("/"), &line);
-    cluster.beside(node, &mut command);
+    cluster.set_namespace(node, &mut command);
     finish(&mut command)
 }
 
@@ -31,7 +31,7 @@ fn await_report(
     is_awaited: impl Fn(&Value) -> bool,
 ) -> Value {
     cluster.await_some(&format!("status {code}"), |cluster| {
-        let outcome = through(cluster, node, "--json");
+        let outcome = status_via(cluster, node, "--json");
         Some(parsed(&outcome)).filter(|report| outcome.code == code && is_awaited(report))
     })
 }
@@ -43,7 +43,7 @@ fn member<'r>(report: &'r Value, cluster: &Cluster, node: usize) -> &'r Value {
 }
 
 #[test]
-fn a_single_node_with_a_password_tls_and_a_backup() {
+fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let (certificates, tls_port) = (Certificates::new(), free_port());
     let backups = tempfile::tempdir().unwrap();
     std::fs::write(backups.path().join(BACKUP), "data").unwrap();
@@ -83,8 +83,8 @@ fn a_single_node_with_a_password_tls_and_a_backup() {
     let file = |name| certificates.path(name);
     let (ca, cert, key) = (file("ca.pem"), file("client.pem"), file("client.key"));
     let url = format!("rediss://default:pw@127.0.0.1:{tls_port}");
-    let secured = status(format!("{url} --cacert {ca} --cert {cert} --key {key}"));
-    secured.expect(0, &format!("health:  healthy\nleader:  {at}"));
+    let over_tls = status(format!("{url} --cacert {ca} --cert {cert} --key {key}"));
+    over_tls.expect(0, &format!("health:  healthy\nleader:  {at}"));
     let mut from_environment = command(backups.path(), &format!("status {at} --timeout 30"));
     finish(from_environment.env("REDISCLI_AUTH", "pw")).expect(0, " ago, ");
     status(at.clone()).expect(1, "NOAUTH");
@@ -92,9 +92,9 @@ fn a_single_node_with_a_password_tls_and_a_backup() {
 }
 
 #[test]
-fn a_cluster_from_healthy_to_unavailable() {
+fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     let backups = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::together(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
     let peers = cluster.peers(3);
     cluster.start(3, &["--join", &cluster.address(0)]);
     cluster.connect(3);
@@ -106,7 +106,7 @@ fn a_cluster_from_healthy_to_unavailable() {
 
     // It answers no `AUTH` yet.
     cluster.await_some("a report despite a password", |cluster| {
-        (through(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
+        (status_via(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
     });
 
     let folder = backups.path().to_str().unwrap();
@@ -116,7 +116,7 @@ fn a_cluster_from_healthy_to_unavailable() {
     cluster.wait_for_all(4);
     let learner = format!("RAFT DEMOTE {}", cluster.address(3));
     cluster.await_some("a learner", |cluster| {
-        (cluster.ask(0, &learner) == Some(ok())).then_some(())
+        (cluster.try_run(0, &learner) == Some(ok())).then_some(())
     });
     for node in 0..4 {
         let report = await_report(&cluster, node, 0, |report| {
@@ -151,14 +151,14 @@ fn a_cluster_from_healthy_to_unavailable() {
     // A stopped process accepts connections, and never answers.
     cluster.pause(3);
     cluster.await_some("a report without the learner", |cluster| {
-        let outcome = through(cluster, 0, "--timeout 0.3");
+        let outcome = status_via(cluster, 0, "--timeout 0.3");
         let late = format!("cannot ask {}: no answer within", cluster.address(3));
         (outcome.code == 4 && outcome.out.contains(&late)).then_some(())
     });
 }
 
 #[test]
-fn servers_that_are_absent_silent_or_redis() {
+fn status_fails_for_absent_silent_and_redis_servers() {
     quorate("status 127.0.0.1:1").expect(2, "127.0.0.1:1: Connection refused");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = silent.local_addr().unwrap();
@@ -176,14 +176,14 @@ fn servers_that_are_absent_silent_or_redis() {
 }
 
 #[test]
-fn every_group_of_a_partitioned_cluster_counts() {
-    let mut cluster = Cluster::together(4, 1, &["--groups", "2"]);
+fn status_covers_every_group_of_a_partitioned_cluster() {
+    let mut cluster = Cluster::on_loopback(4, 1, &["--groups", "2"]);
     let peers = cluster.peers(4);
     for node in 0..4 {
         cluster.start(node, &["--cluster-peers", &peers, "--expect", "4"]);
     }
     await_groups(&cluster, 2);
-    assert_eq!(cluster.ask(0, "SET foo 1"), Some(ok()));
+    assert_eq!(cluster.try_run(0, "SET foo 1"), Some(ok()));
     let group_of = |node: usize| cluster.info(node, "cluster", "cluster_group");
     let (first, second): (Vec<usize>, _) = (0..4).partition(|node| group_of(*node) == "0");
     let report = await_report(&cluster, first[0], 0, |report| {
@@ -196,7 +196,7 @@ fn every_group_of_a_partitioned_cluster_counts() {
     for node in &second {
         assert_eq!(member(&groups[1], &cluster, *node)["reachable"], true);
     }
-    let text = through(&cluster, second[0], "").out;
+    let text = status_via(&cluster, second[0], "").out;
     assert!(text.contains("\nslots:   8192-16383, 1 keys, "), "{text}");
     assert_eq!(text.matches("\nADDRESS ").count(), 2, "{text}");
 

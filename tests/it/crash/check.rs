@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::commands::Step;
-use super::model::{Bytes, Content, Deadline, Entry, Model, Moment};
-use super::writer::{Writer, now_ms, shown};
+use super::model::{Bytes, Content, Deadline, Entry, Model, TimeWindow};
+use super::writer::{Writer, format_bytes, now_ms};
 use crate::kit::{Connection, Value, encode, ok};
 
 /// Expired keys are removed about ten times a second.
@@ -20,11 +20,11 @@ type Dataset = BTreeMap<Bytes, Entry>;
 /// A reply that makes no sense.
 pub fn read_back(connection: &mut Connection, database: usize) -> Result<Dataset, String> {
     let broken = |error: std::io::Error| format!("reading back: {error}");
-    let selected = connection.ask(&format!("SELECT {database}"));
+    let selected = connection.run(&format!("SELECT {database}"));
     if selected != ok() {
         return Err(format!("SELECT {database}: {selected:?}"));
     }
-    let keys = connection.ask("KEYS *");
+    let keys = connection.run("KEYS *");
     let keys: Vec<Bytes> = keys
         .elements()
         .iter()
@@ -107,13 +107,15 @@ fn content(connection: &mut Connection, key: &[u8], kind: &str) -> std::io::Resu
 ///
 /// # Errors
 /// When they stay.
-pub fn wait_for_expiry(connection: &mut Connection, left: usize) -> Result<(), String> {
-    let begun_ms = now_ms();
+pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<(), String> {
+    let started_ms = now_ms();
     loop {
-        match connection.ask("DBSIZE") {
-            Value::Int(count) if count as usize == left => return Ok(()),
-            other if now_ms() - begun_ms > EXPIRY_MS_MAX => {
-                return Err(format!("{left} keys are there, and DBSIZE stays {other:?}"));
+        match connection.run("DBSIZE") {
+            Value::Int(count) if count as usize == remaining => return Ok(()),
+            other if now_ms() - started_ms > EXPIRY_MS_MAX => {
+                return Err(format!(
+                    "{remaining} keys are there, and DBSIZE stays {other:?}"
+                ));
             }
             _ => std::thread::sleep(Duration::from_millis(10)),
         }
@@ -130,7 +132,7 @@ pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), Str
     let mut ticks = 0;
     for writer in writers.iter_mut() {
         let found = part_of(dataset, &prefix_of(writer));
-        settle(writer, &found)?;
+        reconcile(writer, &found)?;
         ticks += ticks_in(
             &writer.model.keys,
             &[&prefix_of(writer)[..], b"ticks"].concat(),
@@ -139,7 +141,7 @@ pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), Str
     for key in dataset.keys() {
         let owned = names.iter().any(|name| key.starts_with(name));
         if !owned && !key.starts_with(b"shared:") {
-            return Err(format!("nobody wrote the key {}", shown(key)));
+            return Err(format!("nobody wrote the key {}", format_bytes(key)));
         }
     }
     let shared = ticks_in(dataset, b"shared:ticks");
@@ -168,23 +170,23 @@ fn part_of(dataset: &Dataset, prefix: &[u8]) -> Dataset {
     for (key, entry) in dataset {
         let mut entry = entry.clone();
         if key.starts_with(b"shared:") {
-            let own = |member: &Bytes| member.starts_with(prefix);
-            let left = match &mut entry.content {
+            let is_own = |member: &Bytes| member.starts_with(prefix);
+            let remaining = match &mut entry.content {
                 Content::Set(members) => {
-                    members.retain(own);
+                    members.retain(is_own);
                     members.len()
                 }
                 Content::Hash(fields) => {
-                    fields.retain(|field, _| own(field));
+                    fields.retain(|field, _| is_own(field));
                     fields.len()
                 }
                 Content::Scored(members) => {
-                    members.retain(|member, _| own(member));
+                    members.retain(|member, _| is_own(member));
                     members.len()
                 }
                 Content::Text(_) | Content::List(_) => 0,
             };
-            if left == 0 {
+            if remaining == 0 {
                 continue;
             }
         } else if !key.starts_with(prefix) {
@@ -196,13 +198,13 @@ fn part_of(dataset: &Dataset, prefix: &[u8]) -> Dataset {
 }
 
 /// Finds the prefix of the unanswered steps that explains what was found.
-fn settle(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
-    let steps = std::mem::take(&mut writer.unanswered);
-    let moment = Moment {
+fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
+    let steps = std::mem::take(&mut writer.in_flight);
+    let window = TimeWindow {
         from_ms: writer.sent_ms,
         to_ms: now_ms(),
     };
-    match explain(&writer.model, &steps, found, moment) {
+    match explain(&writer.model, &steps, found, window) {
         Some(model) => {
             writer.model = model;
             // What is found rules where only bounds were known.
@@ -211,7 +213,7 @@ fn settle(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
         }
         None => {
             let mut model = writer.model.clone();
-            model.forget_expired(now_ms());
+            model.remove_expired(now_ms());
             Err(format!(
                 "{}: with {} steps acknowledged and {} unanswered, no prefix of these explains \
                  what was found. Against what was acknowledged: {}",
@@ -224,7 +226,7 @@ fn settle(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
     }
 }
 
-fn explain(model: &Model, steps: &[Step], found: &Dataset, moment: Moment) -> Option<Model> {
+fn explain(model: &Model, steps: &[Step], found: &Dataset, window: TimeWindow) -> Option<Model> {
     let mut model = model.clone();
     for at in 0..=steps.len() {
         if matches(&model, found) {
@@ -237,30 +239,30 @@ fn explain(model: &Model, steps: &[Step], found: &Dataset, moment: Moment) -> Op
                 // Lots are drawn once in a pipeline: look down every way, with the rest of this
                 // step and all behind it.
                 return replies.iter().find_map(|reply| {
-                    explain_drawn(
+                    explain_with_reply(
                         &model,
                         &steps[at..],
                         command,
                         reply.as_ref()?,
                         found,
-                        moment,
+                        window,
                     )
                 });
             }
-            model.run_unanswered(command, replies[0].as_ref(), moment);
+            model.run_in_flight(command, replies[0].as_ref(), window);
         }
     }
     None
 }
 
 /// As [`explain`], where the first step draws `reply`.
-fn explain_drawn(
+fn explain_with_reply(
     model: &Model,
     steps: &[Step],
-    drawing: &[Bytes],
+    random_command: &[Bytes],
     reply: &Value,
     found: &Dataset,
-    moment: Moment,
+    window: TimeWindow,
 ) -> Option<Model> {
     let (step, rest) = steps.split_first()?;
     let mut model = model.clone();
@@ -268,17 +270,17 @@ fn explain_drawn(
     let from = step
         .commands
         .iter()
-        .position(|command| command == drawing)?;
-    model.run_unanswered(drawing, Some(reply), moment);
+        .position(|command| command == random_command)?;
+    model.run_in_flight(random_command, Some(reply), window);
     for command in &step.commands[from + 1..] {
-        model.run_unanswered(command, None, moment);
+        model.run_in_flight(command, None, window);
     }
-    explain(&model, rest, found, moment)
+    explain(&model, rest, found, window)
 }
 
 fn matches(model: &Model, found: &Dataset) -> bool {
     let mut model = model.clone();
-    model.forget_expired(now_ms());
+    model.remove_expired(now_ms());
     model.keys.len() == found.len()
         && model
             .keys
@@ -298,11 +300,11 @@ fn difference(model: &Dataset, found: &Dataset) -> String {
     let mut lines = Vec::new();
     for (key, entry) in model {
         match found.get(key) {
-            None => lines.push(format!("{} is missing", shown(key))),
+            None => lines.push(format!("{} is missing", format_bytes(key))),
             Some(other) if !same(entry, other) => {
                 lines.push(format!(
                     "{}: {} became {}",
-                    shown(key),
+                    format_bytes(key),
                     brief(entry),
                     brief(other)
                 ));
@@ -311,7 +313,7 @@ fn difference(model: &Dataset, found: &Dataset) -> String {
         }
     }
     let extra = found.keys().filter(|key| !model.contains_key(*key));
-    lines.extend(extra.map(|key| format!("{} is too much", shown(key))));
+    lines.extend(extra.map(|key| format!("{} is too much", format_bytes(key))));
     lines.truncate(20);
     lines.join("; ")
 }

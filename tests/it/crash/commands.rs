@@ -2,7 +2,7 @@
 //! whatever the node answers.
 
 use super::model::Bytes;
-use crate::kit::Seed;
+use crate::kit::SeededRng;
 
 /// A command, or the commands of one MULTI .. EXEC: what happens as a whole or not at all.
 #[derive(Debug, Clone)]
@@ -10,21 +10,21 @@ pub struct Step {
     pub commands: Vec<Vec<Bytes>>,
     pub transaction: bool,
     /// Goes before the command, where it has levels of its own.
-    pub with: Option<&'static str>,
+    pub durability: Option<&'static str>,
 }
 
 /// Unix ms that is far off in every run: 2100-01-01.
 pub const FAR_MS: u64 = 4_102_444_800_000;
 
 /// How soon a fleeting key goes, at most.
-pub const FLEETING_MS_MAX: u64 = 400;
+pub const SHORT_TTL_MS_MAX: u64 = 400;
 
 /// One connection's source of commands.
-pub struct Source {
-    random: Seed,
+pub struct CommandGenerator {
+    random: SeededRng,
     connection: usize,
     /// Whether the connection's keys are all that its database holds, so that it may flush it.
-    alone: bool,
+    owns_database: bool,
 }
 
 macro_rules! command {
@@ -33,12 +33,12 @@ macro_rules! command {
     };
 }
 
-impl Source {
-    pub fn new(seed: u64, connection: usize, alone: bool) -> Source {
-        Source {
-            random: Seed::new(seed),
+impl CommandGenerator {
+    pub fn new(seed: u64, connection: usize, owns_database: bool) -> CommandGenerator {
+        CommandGenerator {
+            random: SeededRng::new(seed),
             connection,
-            alone,
+            owns_database,
         }
     }
 
@@ -50,23 +50,27 @@ impl Source {
             4..9 => 1 + self.random.below(16),
             _ => 1 + self.random.below(64),
         };
-        let mut lots = 1;
-        (0..length).map(|_| self.step(now_ms, &mut lots)).collect()
+        let mut spops_left = 1;
+        (0..length)
+            .map(|_| self.step(now_ms, &mut spops_left))
+            .collect()
     }
 
-    fn step(&mut self, now_ms: u64, lots: &mut u32) -> Step {
+    fn step(&mut self, now_ms: u64, spops_left: &mut u32) -> Step {
         let levels = ["low", "medium", "high", "all"];
-        let with = self.random.one_in(24).then(|| *self.random.pick(&levels));
+        let durability = self.random.one_in(24).then(|| *self.random.pick(&levels));
         if !self.random.one_in(12) {
             return Step {
-                commands: vec![self.command(now_ms, lots)],
+                commands: vec![self.command(now_ms, spops_left)],
                 transaction: false,
-                with,
+                durability,
             };
         }
         let length = 1 + self.random.below(6);
-        let mut commands: Vec<_> = (0..length).map(|_| self.command(now_ms, lots)).collect();
-        if !self.alone {
+        let mut commands: Vec<_> = (0..length)
+            .map(|_| self.command(now_ms, spops_left))
+            .collect();
+        if !self.owns_database {
             // Whatever else happens, this and that stay equal over all connections.
             commands.push(command!["INCRBY", self.key("ticks"), "1"]);
             commands.push(command!["INCRBY", "shared:ticks", "1"]);
@@ -74,21 +78,21 @@ impl Source {
         Step {
             commands,
             transaction: true,
-            with: None,
+            durability: None,
         }
     }
 
-    fn command(&mut self, now_ms: u64, lots: &mut u32) -> Vec<Bytes> {
+    fn command(&mut self, now_ms: u64, spops_left: &mut u32) -> Vec<Bytes> {
         match self.random.below(20) {
             0..4 => self.text(),
             4 => self.number(),
-            5..7 => self.fleeting(now_ms),
-            7..9 => self.lifetime(),
+            5..7 => self.short_lived(now_ms),
+            7..9 => self.expiry(),
             9..12 => self.list(),
-            12..14 => self.set(lots),
+            12..14 => self.set(spops_left),
             14..16 => self.hash(),
-            16..18 => self.scored(),
-            _ if self.alone => match self.random.one_in(40) {
+            16..18 => self.sorted_set(),
+            _ if self.owns_database => match self.random.one_in(40) {
                 true => command!["FLUSHDB"],
                 false => self.text(),
             },
@@ -157,7 +161,7 @@ impl Source {
         }
     }
 
-    fn fleeting(&mut self, now_ms: u64) -> Vec<Bytes> {
+    fn short_lived(&mut self, now_ms: u64) -> Vec<Bytes> {
         let key = self.one_of('e', 6);
         match self.random.below(6) {
             0 => command!["SET", key, value(&mut self.random)],
@@ -171,7 +175,7 @@ impl Source {
                 FAR_MS.to_string()
             ],
             _ => {
-                let at_ms = now_ms + 1 + self.random.below(FLEETING_MS_MAX);
+                let at_ms = now_ms + 1 + self.random.below(SHORT_TTL_MS_MAX);
                 command![
                     "SET",
                     key,
@@ -183,7 +187,7 @@ impl Source {
         }
     }
 
-    fn lifetime(&mut self) -> Vec<Bytes> {
+    fn expiry(&mut self) -> Vec<Bytes> {
         let kind = *b"sluhz".get(self.random.below(5) as usize).unwrap_or(&b's');
         let key = self.one_of(char::from(kind), 4);
         match self.random.below(8) {
@@ -227,13 +231,13 @@ impl Source {
         }
     }
 
-    fn set(&mut self, lots: &mut u32) -> Vec<Bytes> {
+    fn set(&mut self, spops_left: &mut u32) -> Vec<Bytes> {
         let key = self.one_of('u', 5);
         let (from, to) = self.two_of('u', 5);
         match self.random.below(10) {
             0..3 => command!["SADD", key, self.item(), self.item()],
             3 => command!["SREM", key, self.item()],
-            4 | 5 => match std::mem::take(lots) {
+            4 | 5 => match std::mem::take(spops_left) {
                 0 => command!["SADD", key, self.item()],
                 _ => command!["SPOP", key],
             },
@@ -260,7 +264,7 @@ impl Source {
         }
     }
 
-    fn scored(&mut self) -> Vec<Bytes> {
+    fn sorted_set(&mut self) -> Vec<Bytes> {
         let key = self.one_of('z', 4);
         let (from, to) = self.two_of('z', 4);
         let score = (self.random.below(200) as i64 - 100).to_string();
@@ -295,7 +299,7 @@ impl Source {
 }
 
 /// Mostly short, now and then of several blocks of the disk.
-fn value(random: &mut Seed) -> Bytes {
+fn value(random: &mut SeededRng) -> Bytes {
     let length = match random.below(100) {
         0..60 => random.below(64),
         60..95 => random.below(2048),

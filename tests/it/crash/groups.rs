@@ -7,22 +7,22 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Evidence, SEED_VARIABLE};
-use crate::kit::{Connection, Node, SMALL, Seed, Value, eventually, ok, seed_of};
+use super::{KeepOnFailure, SEED_VARIABLE};
+use crate::kit::{Connection, Node, SMALL_LOG, SeededRng, Value, eventually, ok, seed_from_env};
 
 const CONSUMERS: usize = 4;
-const LIVES: u64 = 4;
+const ROUNDS: u64 = 4;
 
 /// Entries that are acknowledged in each life at least.
-const DONE_MIN: usize = 15;
+const ACKS_MIN: usize = 15;
 
 /// What the clients know for certain.
 #[derive(Default)]
-struct Known {
+struct Confirmed {
     /// Ids of entries that were added.
     added: BTreeSet<String>,
     /// To whom each was given.
-    given: BTreeMap<String, usize>,
+    delivered: BTreeMap<String, usize>,
     acknowledged: BTreeSet<String>,
 }
 
@@ -35,11 +35,11 @@ fn ids(reply: &Value) -> Vec<String> {
     entries.map(|entry| entry.elements()[0].text()).collect()
 }
 
-fn produce(connection: &mut Connection, known: &Mutex<Known>) -> io::Result<()> {
+fn produce(connection: &mut Connection, confirmed: &Mutex<Confirmed>) -> io::Result<()> {
     loop {
         let id = connection.call(&["XADD", "jobs", "*", "job", "1"])?;
         if let Value::Bulk(_) = id {
-            known.lock().unwrap().added.insert(id.text());
+            confirmed.lock().unwrap().added.insert(id.text());
         }
         std::thread::sleep(Duration::from_micros(300));
     }
@@ -49,102 +49,102 @@ fn produce(connection: &mut Connection, known: &Mutex<Known>) -> io::Result<()> 
 fn consume(
     connection: &mut Connection,
     number: usize,
-    known: &Mutex<Known>,
-    random: &mut Seed,
+    confirmed: &Mutex<Confirmed>,
+    random: &mut SeededRng,
 ) -> io::Result<()> {
     let name = format!("c{number}");
-    let mut behind = "0".to_string();
+    let mut after_id = "0".to_string();
     loop {
         let mut request = vec!["XREADGROUP", "GROUP", "g", &name, "COUNT", "5"];
-        request.extend(["BLOCK", "50", "STREAMS", "jobs", &behind]);
+        request.extend(["BLOCK", "50", "STREAMS", "jobs", &after_id]);
         let reply = connection.call(&request)?;
-        if let Value::Error(why) = &reply {
+        if let Value::Error(error) = &reply {
             assert!(
-                why.starts_with("SHUTDOWN") || why.starts_with("UNCERTAIN"),
-                "{why}"
+                error.starts_with("SHUTDOWN") || error.starts_with("UNCERTAIN"),
+                "{error}"
             );
             return Ok(());
         }
         let ids = ids(&reply);
         for id in &ids {
             let owner = {
-                let mut known = known.lock().unwrap();
+                let mut confirmed = confirmed.lock().unwrap();
                 assert!(
-                    !known.acknowledged.contains(id),
+                    !confirmed.acknowledged.contains(id),
                     "{id} comes back to {name}"
                 );
-                *known.given.entry(id.clone()).or_insert(number)
+                *confirmed.delivered.entry(id.clone()).or_insert(number)
             };
             assert_eq!(owner, number, "{id} was given to two");
             if random.below(10) < 8 && connection.call(&["XACK", "jobs", "g", id])? == Value::Int(1)
             {
-                known.lock().unwrap().acknowledged.insert(id.clone());
+                confirmed.lock().unwrap().acknowledged.insert(id.clone());
             }
         }
-        behind = match ids.last() {
-            Some(last) if behind != ">" => last.clone(),
+        after_id = match ids.last() {
+            Some(last) if after_id != ">" => last.clone(),
             _ => ">".to_string(),
         };
     }
 }
 
 /// Lets all work until the node is killed.
-fn life(node: Node, known: &Mutex<Known>, random: &mut Seed) {
+fn crash_round(node: Node, confirmed: &Mutex<Confirmed>, random: &mut SeededRng) {
     let port = node.port;
-    let ending = AtomicBool::new(false);
-    let enough = known.lock().unwrap().acknowledged.len() + DONE_MIN;
+    let stopping = AtomicBool::new(false);
+    let enough = confirmed.lock().unwrap().acknowledged.len() + ACKS_MIN;
     std::thread::scope(|scope| {
         for number in 0..=CONSUMERS {
-            let mut random = Seed::new(random.next());
-            let ending = &ending;
+            let mut random = SeededRng::new(random.next());
+            let stopping = &stopping;
             scope.spawn(move || {
                 let connection = Connection::open(port, Duration::from_secs(30));
-                let worked = connection.and_then(|mut connection| match number {
-                    CONSUMERS => produce(&mut connection, known),
-                    _ => consume(&mut connection, number, known, &mut random),
+                let result = connection.and_then(|mut connection| match number {
+                    CONSUMERS => produce(&mut connection, confirmed),
+                    _ => consume(&mut connection, number, confirmed, &mut random),
                 });
-                assert!(ending.load(Ordering::SeqCst), "{number}: {worked:?}");
+                assert!(stopping.load(Ordering::SeqCst), "{number}: {result:?}");
             });
         }
         std::thread::sleep(Duration::from_millis(200 + random.below(800)));
         // On a crowded machine that may be too short for anything to happen.
-        let done = || known.lock().unwrap().acknowledged.len();
+        let done = || confirmed.lock().unwrap().acknowledged.len();
         eventually("some are acknowledged", || done() >= enough);
-        ending.store(true, Ordering::SeqCst);
+        stopping.store(true, Ordering::SeqCst);
         node.kill();
     });
 }
 
 /// What is pending with one of the consumers.
 fn pending(connection: &mut Connection, number: usize) -> BTreeSet<String> {
-    let reply = connection.ask(&format!("XREADGROUP GROUP g c{number} STREAMS jobs 0"));
+    let reply = connection.run(&format!("XREADGROUP GROUP g c{number} STREAMS jobs 0"));
     ids(&reply).into_iter().collect()
 }
 
 #[test]
-fn each_entry_has_one_consumer_through_all_lives() {
-    let seed = seed_of(SEED_VARIABLE);
+fn each_entry_keeps_one_consumer_across_crashes() {
+    let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("groups: {SEED_VARIABLE}={seed}");
-    let mut random = Seed::new(seed);
+    let mut random = SeededRng::new(seed);
     for cores in ["1", "4"] {
-        let directory = Evidence(Some(tempfile::tempdir().expect("a directory")));
-        let args = [&SMALL[..], &["--cores", cores, "--durability", "high"]].concat();
-        let known = Mutex::new(Known::default());
+        let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
+        let args = [&SMALL_LOG[..], &["--cores", cores, "--durability", "high"]].concat();
+        let confirmed = Mutex::new(Confirmed::default());
         let mut node = Node::start(directory.path(), &args);
-        assert_eq!(node.connect().ask("XGROUP CREATE jobs g 0 MKSTREAM"), ok());
-        for _ in 0..LIVES {
-            life(node, &known, &mut random);
+        assert_eq!(node.connect().run("XGROUP CREATE jobs g 0 MKSTREAM"), ok());
+        for _ in 0..ROUNDS {
+            crash_round(node, &confirmed, &mut random);
             node = Node::start(directory.path(), &args);
             node.connect();
         }
         let mut connection = node.connect();
-        let rest = connection.ask("XREADGROUP GROUP g late STREAMS jobs >");
+        let rest = connection.run("XREADGROUP GROUP g late STREAMS jobs >");
         let rest: BTreeSet<String> = ids(&rest).into_iter().collect();
         let pending: Vec<BTreeSet<String>> = (0..CONSUMERS)
             .map(|number| pending(&mut connection, number))
             .collect();
-        let known = known.into_inner().unwrap();
-        for (id, owner) in &known.given {
+        let confirmed = confirmed.into_inner().unwrap();
+        for (id, owner) in &confirmed.delivered {
             let is_pending = pending[*owner].contains(id);
             let holders = pending
                 .iter()
@@ -157,18 +157,21 @@ fn each_entry_has_one_consumer_through_all_lives() {
             );
             assert!(!rest.contains(id), "{id} is given anew");
             assert!(
-                !(is_pending && known.acknowledged.contains(id)),
+                !(is_pending && confirmed.acknowledged.contains(id)),
                 "{id} is back"
             );
         }
-        for id in &known.added {
-            let is_somewhere = known.given.contains_key(id)
+        for id in &confirmed.added {
+            let is_somewhere = confirmed.delivered.contains_key(id)
                 || rest.contains(id)
                 || pending.iter().any(|pending| pending.contains(id));
             assert!(is_somewhere, "{id} is lost");
         }
-        let done = known.acknowledged.len();
-        eprintln!("{} entries added, {done} acknowledged", known.added.len());
-        assert!(done >= LIVES as usize * DONE_MIN);
+        let done = confirmed.acknowledged.len();
+        eprintln!(
+            "{} entries added, {done} acknowledged",
+            confirmed.added.len()
+        );
+        assert!(done >= ROUNDS as usize * ACKS_MIN);
     }
 }

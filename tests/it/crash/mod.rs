@@ -7,7 +7,7 @@
 
 mod check;
 mod commands;
-mod damage;
+mod corruption;
 mod groups;
 mod model;
 mod writer;
@@ -17,8 +17,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::kit::{Node, SMALL, Seed, Value, ok, seed_of};
-use commands::{FLEETING_MS_MAX, Source};
+use crate::kit::{Node, SMALL_LOG, SeededRng, Value, ok, seed_from_env};
+use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
 use writer::Writer;
 
@@ -29,52 +29,52 @@ const SEED_VARIABLE: &str = "QUORATE_CRASH_SEED";
 const DATABASES: [usize; 5] = [0, 0, 0, 5, 9];
 
 #[test]
-fn low_on_segments() {
-    lives("low", "segment", 5);
+fn writes_at_low_survive_kills_on_segments() {
+    crash_rounds("low", "segment", 5);
 }
 
 #[test]
-fn medium_on_segments() {
-    lives("medium", "segment", 5);
+fn writes_at_medium_survive_kills_on_segments() {
+    crash_rounds("medium", "segment", 5);
 }
 
 #[test]
-fn high_on_segments() {
-    lives("high", "segment", 5);
+fn writes_at_high_survive_kills_on_segments() {
+    crash_rounds("high", "segment", 5);
 }
 
 #[test]
-fn low_on_fjall() {
-    lives("low", "fjall", 5);
+fn writes_at_low_survive_kills_on_fjall() {
+    crash_rounds("low", "fjall", 5);
 }
 
 #[test]
-fn medium_on_fjall() {
-    lives("medium", "fjall", 5);
+fn writes_at_medium_survive_kills_on_fjall() {
+    crash_rounds("medium", "fjall", 5);
 }
 
 #[test]
-fn high_on_fjall() {
-    lives("high", "fjall", 5);
+fn writes_at_high_survive_kills_on_fjall() {
+    crash_rounds("high", "fjall", 5);
 }
 
 /// Whatever a start left that was killed before it ever served, the next one copes with it.
 #[test]
-fn killed_while_it_makes_its_files() {
-    let seed = seed_of(SEED_VARIABLE);
+fn a_node_killed_while_creating_its_files_starts_again() {
+    let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("first starts: {SEED_VARIABLE}={seed}");
-    let mut random = Seed::new(seed);
+    let mut random = SeededRng::new(seed);
     for backend in ["segment", "fjall"] {
-        let args = [&SMALL[..], &["--cores", "1", "--log-backend", backend]].concat();
+        let args = [&SMALL_LOG[..], &["--cores", "1", "--log-backend", backend]].concat();
         for _ in 0..6 {
-            let directory = Evidence(Some(tempfile::tempdir().expect("a directory")));
+            let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
             for _ in 0..4 {
                 let node = Node::start(directory.path(), &args);
                 std::thread::sleep(Duration::from_micros(random.below(60_000)));
                 node.kill();
             }
             let mut node = Node::start(directory.path(), &args);
-            assert_eq!(node.connect().ask("SET a b"), ok());
+            assert_eq!(node.connect().run("SET a b"), ok());
             node.stop();
         }
     }
@@ -83,18 +83,18 @@ fn killed_while_it_makes_its_files() {
 /// 300 rounds over everything; `scripts/test --long`.
 #[test]
 #[ignore = "takes half an hour"]
-fn long() {
+fn writes_survive_kills_at_length() {
     for backend in ["segment", "fjall"] {
         for durability in ["low", "medium", "high"] {
-            lives(durability, backend, 50);
+            crash_rounds(durability, backend, 50);
         }
     }
 }
 
 /// A directory that stays when its test fails.
-struct Evidence(Option<tempfile::TempDir>);
+struct KeepOnFailure(Option<tempfile::TempDir>);
 
-impl Evidence {
+impl KeepOnFailure {
     fn path(&self) -> &Path {
         self.0
             .as_ref()
@@ -102,7 +102,7 @@ impl Evidence {
     }
 }
 
-impl Drop for Evidence {
+impl Drop for KeepOnFailure {
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Some(directory) = self.0.take()
@@ -113,11 +113,11 @@ impl Drop for Evidence {
 }
 
 /// One directory through `rounds` lives of its node.
-fn lives(durability: &str, backend: &str, rounds: u64) {
-    let seed = seed_of(SEED_VARIABLE);
+fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
+    let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("{durability} on {backend}: {SEED_VARIABLE}={seed}");
-    let directory = Evidence(Some(tempfile::tempdir().expect("a directory")));
-    let mut random = Seed::new(seed);
+    let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
+    let mut random = SeededRng::new(seed);
     let mut writers: Vec<Writer> = DATABASES
         .iter()
         .enumerate()
@@ -125,8 +125,8 @@ fn lives(durability: &str, backend: &str, rounds: u64) {
             name: format!("c{number}"),
             database: *database,
             model: Model::default(),
-            source: Source::new(random.next(), number, number == DATABASES.len() - 1),
-            unanswered: Vec::new(),
+            generator: CommandGenerator::new(random.next(), number, number == DATABASES.len() - 1),
+            in_flight: Vec::new(),
             sent_ms: 0,
             acknowledged: 0,
         })
@@ -139,11 +139,11 @@ fn lives(durability: &str, backend: &str, rounds: u64) {
             (..) => &["--cores", "4", "--raft-core", "shared"],
         };
         let levels = ["--durability", durability, "--log-backend", backend];
-        let args = [&levels[..], &SMALL, cores].concat();
-        let result = life(directory.path(), &args, &mut writers, &mut random);
-        if let Err(why) = result {
+        let args = [&levels[..], &SMALL_LOG, cores].concat();
+        let result = crash_round(directory.path(), &args, &mut writers, &mut random);
+        if let Err(reason) = result {
             panic!(
-                "{durability} on {backend}, round {round}, {args:?}, {SEED_VARIABLE}={seed}: {why}"
+                "{durability} on {backend}, round {round}, {args:?}, {SEED_VARIABLE}={seed}: {reason}"
             );
         }
     }
@@ -153,26 +153,26 @@ fn lives(durability: &str, backend: &str, rounds: u64) {
 }
 
 /// Writes until a kill, recovers through further kills, and compares.
-fn life(
+fn crash_round(
     directory: &Path,
     args: &[&str],
     writers: &mut [Writer],
-    random: &mut Seed,
+    random: &mut SeededRng,
 ) -> Result<(), String> {
     let mut node = Node::start(directory, args);
     let mut control = node.connect();
     let port = node.port;
-    let ending = AtomicBool::new(false);
+    let stopping = AtomicBool::new(false);
     let results: Vec<Result<(), String>> = std::thread::scope(|scope| {
         let running: Vec<_> = writers
             .iter_mut()
-            .map(|writer| scope.spawn(|| writer.run(port, &ending)))
+            .map(|writer| scope.spawn(|| writer.run(port, &stopping)))
             .collect();
-        let moments = 1 + random.below(3);
-        for _ in 0..moments {
+        let phases = 1 + random.below(3);
+        for _ in 0..phases {
             std::thread::sleep(Duration::from_millis(random.below(700)));
             if random.one_in(2) {
-                match control.ask("BGSAVE SCHEDULE") {
+                match control.run("BGSAVE SCHEDULE") {
                     Value::Simple(_) => {}
                     Value::Error(text) if text.ends_with("already in progress") => {}
                     other => panic!("BGSAVE: {other:?}"),
@@ -183,7 +183,7 @@ fn life(
             // Into the midst of what the checkpoint does.
             std::thread::sleep(Duration::from_micros(random.below(60_000)));
         }
-        ending.store(true, Ordering::SeqCst);
+        stopping.store(true, Ordering::SeqCst);
         if random.one_in(8) {
             node.stop();
         } else {
@@ -207,30 +207,30 @@ fn compare_all(
     directory: &Path,
     args: &[&str],
     writers: &mut [Writer],
-    random: &mut Seed,
+    random: &mut SeededRng,
 ) -> Result<(), String> {
-    std::thread::sleep(Duration::from_millis(FLEETING_MS_MAX));
+    std::thread::sleep(Duration::from_millis(SHORT_TTL_MS_MAX));
     let mut node = Node::start(directory, args);
     let mut connection = node.connect();
     for database in BTreeSet::from(DATABASES) {
         let dataset = check::read_back(&mut connection, database)?;
-        let mut here: Vec<&mut Writer> = writers
+        let mut in_database: Vec<&mut Writer> = writers
             .iter_mut()
             .filter(|writer| writer.database == database)
             .collect();
-        check::compare(&dataset, &mut here)
-            .map_err(|why| format!("{why}\nThe node said:\n{}", node.output()))?;
+        check::compare(&dataset, &mut in_database)
+            .map_err(|reason| format!("{reason}\nThe node said:\n{}", node.output()))?;
         check::wait_for_expiry(&mut connection, dataset.len())?;
     }
     // What was recovered and compared comes back once more, unchanged.
-    let digest = connection.ask("DEBUG DIGEST");
+    let digest = connection.run("DEBUG DIGEST");
     if random.one_in(2) {
         node.stop();
     } else {
         node.kill();
     }
     let mut node = Node::start(directory, args);
-    let again = node.connect().ask("DEBUG DIGEST");
+    let again = node.connect().run("DEBUG DIGEST");
     match digest == again {
         true => Ok(()),
         false => Err(format!("digest {digest:?} became {again:?}")),

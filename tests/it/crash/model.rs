@@ -38,7 +38,7 @@ pub struct Entry {
 
 /// Between which times the node ran a command, Unix ms.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment {
+pub struct TimeWindow {
     pub from_ms: u64,
     pub to_ms: u64,
 }
@@ -93,8 +93,13 @@ impl Model {
     ///
     /// # Errors
     /// When it must have been answered otherwise; the text says how.
-    pub fn run(&mut self, command: &[Bytes], reply: &Value, moment: Moment) -> Result<(), String> {
-        let expected = match self.dispatch(command, moment) {
+    pub fn run(
+        &mut self,
+        command: &[Bytes],
+        reply: &Value,
+        window: TimeWindow,
+    ) -> Result<(), String> {
+        let expected = match self.dispatch(command, window) {
             Ok(expected) => expected,
             Err(WrongType) => Expected::Value(Value::Error(
                 "WRONGTYPE Operation against a key holding the wrong kind of value".into(),
@@ -122,38 +127,43 @@ impl Model {
         }
     }
 
-    /// Runs a command whose reply was never seen. `drawn` is what the node drew, where it did.
-    pub fn run_unanswered(&mut self, command: &[Bytes], drawn: Option<&Value>, moment: Moment) {
+    /// Runs a command whose reply was never seen. `random_reply` is what the node drew, where it did.
+    pub fn run_in_flight(
+        &mut self,
+        command: &[Bytes],
+        random_reply: Option<&Value>,
+        window: TimeWindow,
+    ) {
         // What is foretold is not compared with anything: only the state counts.
-        let _ = self.run(command, drawn.unwrap_or(&Value::Nil), moment);
+        let _ = self.run(command, random_reply.unwrap_or(&Value::Nil), window);
     }
 
-    fn dispatch(&mut self, command: &[Bytes], moment: Moment) -> Outcome {
+    fn dispatch(&mut self, command: &[Bytes], window: TimeWindow) -> Outcome {
         let name = std::str::from_utf8(&command[0]).unwrap_or_default();
         let args: Vec<&[u8]> = command[1..].iter().map(Vec::as_slice).collect();
         match name {
             "SET" | "GET" | "APPEND" | "SETRANGE" | "GETSET" | "GETDEL" | "MSET" | "MSETNX"
             | "MGET" | "INCRBY" => self.string_command(name, &args),
             "DEL" | "RENAME" | "RENAMENX" | "COPY" | "EXISTS" | "PEXPIREAT" | "EXPIRE"
-            | "PERSIST" | "PEXPIRETIME" | "FLUSHDB" => Ok(self.key_command(name, &args, moment)),
+            | "PERSIST" | "PEXPIRETIME" | "FLUSHDB" => Ok(self.key_command(name, &args, window)),
             _ => self.collection_command(name, &args),
         }
     }
 
-    fn key_command(&mut self, name: &str, args: &[&[u8]], moment: Moment) -> Expected {
+    fn key_command(&mut self, name: &str, args: &[&[u8]], window: TimeWindow) -> Expected {
         match (name, args) {
             // Whether a key that goes at about this time is still there, nobody can foretell.
-            ("DEL", [key]) if is_fleeting(key) => {
+            ("DEL", [key]) if is_short_lived(key) => {
                 self.keys.remove(*key);
                 Expected::Anything
             }
             ("DEL", keys) => {
-                let there = keys.iter().filter(|key| self.keys.remove(**key).is_some());
-                there.count().into()
+                let existing = keys.iter().filter(|key| self.keys.remove(**key).is_some());
+                existing.count().into()
             }
             ("EXISTS", keys) => {
-                let there = keys.iter().filter(|key| self.keys.contains_key(**key));
-                there.count().into()
+                let existing = keys.iter().filter(|key| self.keys.contains_key(**key));
+                existing.count().into()
             }
             ("RENAME", [from, to]) => match self.keys.remove(*from) {
                 None => Expected::Value(Value::Error("ERR no such key".into())),
@@ -184,12 +194,12 @@ impl Model {
             }
             ("PEXPIREAT", [key, at_ms]) => {
                 let at_ms = number(at_ms) as u64;
-                self.expire(key, Deadline::At(at_ms), at_ms <= moment.from_ms)
+                self.expire(key, Deadline::At(at_ms), at_ms <= window.from_ms)
             }
             ("EXPIRE", [key, seconds]) => {
                 let ms = number(seconds) as u64 * 1000;
                 // The node's clock may be read a little before ours.
-                let within = Deadline::Within(moment.from_ms + ms - 5, moment.to_ms + ms + 5);
+                let within = Deadline::Within(window.from_ms + ms - 5, window.to_ms + ms + 5);
                 self.expire(key, within, false)
             }
             ("PERSIST", [key]) => match self.keys.get_mut(*key) {
@@ -245,7 +255,7 @@ impl Model {
     }
 
     /// Removes keys that are past `now_ms`.
-    pub fn forget_expired(&mut self, now_ms: u64) {
+    pub fn remove_expired(&mut self, now_ms: u64) {
         self.keys
             .retain(|_, entry| !matches!(entry.deadline, Deadline::At(at_ms) if at_ms <= now_ms));
     }
@@ -283,7 +293,7 @@ impl Deadline {
 }
 
 /// Whether a key may go at any moment by itself.
-fn is_fleeting(key: &[u8]) -> bool {
+fn is_short_lived(key: &[u8]) -> bool {
     key.split(|byte| *byte == b':')
         .nth(1)
         .is_some_and(|name| name.starts_with(b"e"))

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::commands::{Source, Step};
-use super::model::{Bytes, Model, Moment};
+use super::commands::{CommandGenerator, Step};
+use super::model::{Bytes, Model, TimeWindow};
 use crate::kit::{Connection, Value, encode};
 
 /// A connection of the test, over the node's lives.
@@ -13,9 +13,9 @@ pub struct Writer {
     pub name: String,
     pub database: usize,
     pub model: Model,
-    pub source: Source,
+    pub generator: CommandGenerator,
     /// Sent to a node that died, and not answered: a prefix of it may have happened.
-    pub unanswered: Vec<Step>,
+    pub in_flight: Vec<Step>,
     /// When the unanswered steps were sent.
     pub sent_ms: u64,
     /// Steps that were answered, over all lives.
@@ -30,7 +30,7 @@ pub fn now_ms() -> u64 {
 impl Step {
     fn encode(&self, out: &mut Vec<u8>) {
         if !self.transaction {
-            let with = self.with.map(|level| ["WITH", "DURABILITY", level]);
+            let with = self.durability.map(|level| ["WITH", "DURABILITY", level]);
             let with = with.iter().flatten().map(|word| word.as_bytes().to_vec());
             let args: Vec<Bytes> = with.chain(self.commands[0].iter().cloned()).collect();
             return encode(&args, out);
@@ -64,30 +64,30 @@ fn is_refusal(reply: &Value) -> bool {
 }
 
 impl Writer {
-    /// Writes until the connection breaks, which must not be before `ending` is set.
+    /// Writes until the connection breaks, which must not be before `stopping` is set.
     ///
     /// # Errors
     /// A reply that is not what the commands before it make it, or an end too early.
-    pub fn run(&mut self, port: u16, ending: &AtomicBool) -> Result<(), String> {
+    pub fn run(&mut self, port: u16, stopping: &AtomicBool) -> Result<(), String> {
         let name = self.name.clone();
         let broken = |error: io::Error| format!("{name}: {error}");
         let mut connection = Connection::open(port, Duration::from_secs(30)).map_err(broken)?;
         let select = connection.call(&["SELECT", &self.database.to_string()]);
         match select {
             Ok(_) => {}
-            Err(_) if ending.load(Ordering::SeqCst) => return Ok(()),
+            Err(_) if stopping.load(Ordering::SeqCst) => return Ok(()),
             Err(error) => return Err(broken(error)),
         }
         loop {
             self.sent_ms = now_ms();
-            self.unanswered = self.source.pipeline(self.sent_ms);
-            self.unanswered.reverse();
+            self.in_flight = self.generator.pipeline(self.sent_ms);
+            self.in_flight.reverse();
             let mut request = Vec::new();
-            let steps = self.unanswered.iter().rev();
+            let steps = self.in_flight.iter().rev();
             steps.for_each(|step| step.encode(&mut request));
             if let Err(error) = self.pipeline(&mut connection, &request)? {
-                self.unanswered.reverse();
-                if ending.load(Ordering::SeqCst) {
+                self.in_flight.reverse();
+                if stopping.load(Ordering::SeqCst) {
                     return Ok(());
                 }
                 return Err(broken(error));
@@ -95,7 +95,7 @@ impl Writer {
         }
     }
 
-    /// Sends one pipeline and checks its replies. What was not answered stays in `unanswered`,
+    /// Sends one pipeline and checks its replies. What was not answered stays in `in_flight`,
     /// the first step last.
     fn pipeline(
         &mut self,
@@ -103,7 +103,7 @@ impl Writer {
         request: &[u8],
     ) -> Result<io::Result<()>, String> {
         let sent = connection.send(request);
-        while let Some(step) = self.unanswered.last() {
+        while let Some(step) = self.in_flight.last() {
             let replies = match step.replies(connection) {
                 Ok(replies) => replies,
                 Err(error) => return Ok(Err(error)),
@@ -111,29 +111,29 @@ impl Writer {
             if replies.iter().any(is_refusal) {
                 return Ok(Err(io::ErrorKind::Interrupted.into()));
             }
-            let moment = Moment {
+            let window = TimeWindow {
                 from_ms: self.sent_ms,
                 to_ms: now_ms(),
             };
             for (at, command) in step.commands.iter().enumerate() {
                 let nothing = Value::Nil;
                 let reply = replies.get(at).unwrap_or(&nothing);
-                let mut outcome = self.model.run(command, reply, moment);
+                let mut outcome = self.model.run(command, reply, window);
                 if replies.len() != step.commands.len() {
                     outcome = Err(format!("{} replies", replies.len()));
                 }
-                outcome.map_err(|why| self.wrong(step, command, &why))?;
+                outcome.map_err(|reason| self.describe_mismatch(step, command, &reason))?;
             }
-            self.unanswered.pop();
+            self.in_flight.pop();
             self.acknowledged += 1;
         }
         Ok(sent)
     }
 
-    fn wrong(&self, step: &Step, command: &[Bytes], why: &str) -> String {
-        let words: Vec<String> = command.iter().map(|word| shown(word)).collect();
+    fn describe_mismatch(&self, step: &Step, command: &[Bytes], reason: &str) -> String {
+        let words: Vec<String> = command.iter().map(|word| format_bytes(word)).collect();
         format!(
-            "{}, step {} ({} commands): {}: {why}",
+            "{}, step {} ({} commands): {}: {reason}",
             self.name,
             self.acknowledged,
             step.commands.len(),
@@ -143,7 +143,7 @@ impl Writer {
 }
 
 /// Bytes for a person, the beginning of long ones.
-pub fn shown(bytes: &[u8]) -> String {
+pub fn format_bytes(bytes: &[u8]) -> String {
     let start = bytes[..bytes.len().min(40)].escape_ascii();
     match bytes.len() {
         0..=40 => format!("\"{start}\""),

@@ -6,34 +6,36 @@ mod partitions;
 
 use std::path::{Path, PathBuf};
 
-use crate::clients::{program, python};
+use crate::clients::{python, timed_command};
 use crate::kit::{
-    Cluster, Connection, Script, Server, Value, bulk, eventually, integer, ok, on_each,
+    Cluster, Connection, Script, Server, Value, bulk, eventually, for_each_core_count, integer, ok,
 };
 
 /// Databases 14 and 15 are eventual.
-pub const SETTING: [&str; 2] = ["--eventual-databases", "14 15"];
+pub const EVENTUAL_ARGS: [&str; 2] = ["--eventual-databases", "14 15"];
 
 /// A connection to an eventual database that has its data.
-fn enter(mut connection: Connection) -> Connection {
-    assert_eq!(connection.ask("SELECT 14"), ok());
+fn select_eventual(mut connection: Connection) -> Connection {
+    assert_eq!(connection.run("SELECT 14"), ok());
     eventually("the node has its data", || {
-        !connection.ask("GET nothing").is_error("LOADING")
+        !connection.run("GET nothing").is_error("LOADING")
     });
     connection
 }
 
 fn open(server: &Server) -> Connection {
-    enter(Connection::open(server.port(), crate::kit::PATIENCE).expect("the server accepts"))
+    select_eventual(
+        Connection::open(server.port(), crate::kit::TEST_TIMEOUT).expect("the server accepts"),
+    )
 }
 
 /// What would lose something is refused, with the way out.
 #[test]
-fn what_is_refused_says_why() {
-    on_each(|mut server| {
+fn unsupported_commands_are_rejected_with_a_reason() {
+    for_each_core_count(|mut server| {
         server.stop(libc::SIGTERM);
-        server.add_arguments(&SETTING);
-        server.begin();
+        server.add_arguments(&EVENTUAL_ARGS);
+        server.launch();
         let mut connection = open(&server);
         for line in [
             "APPEND k v",
@@ -54,7 +56,7 @@ fn what_is_refused_says_why() {
             "WATCH k",
             "WITH DURABILITY high SET k v",
         ] {
-            let reply = connection.ask(line);
+            let reply = connection.run(line);
             assert!(
                 reply.is_error("ERR ") && reply.text().contains("database with a log"),
                 "{line}: {reply:?}"
@@ -70,17 +72,17 @@ fn what_is_refused_says_why() {
         let two = call(&mut connection, &["EVAL", "return 1", "2", "a", "b"]);
         assert!(two.is_error("CROSSSLOT"), "{two:?}");
         // One that is refused spoils its transaction.
-        connection.ask("MULTI");
-        assert!(connection.ask("LPUSH k v").is_error("ERR LPUSH is refused"));
-        assert!(connection.ask("EXEC").is_error("EXECABORT"));
+        connection.run("MULTI");
+        assert!(connection.run("LPUSH k v").is_error("ERR LPUSH is refused"));
+        assert!(connection.run("EXEC").is_error("EXECABORT"));
         let large = vec![b'x'; 9 << 20];
         let reply = connection.call(&[b"SET", &b"k"[..], &large]).unwrap();
         assert!(reply.text().contains("has 8 MB at most"), "{reply:?}");
         // Nothing goes from one kind to the other.
-        connection.ask("SELECT 0");
-        connection.ask("SET here 1");
+        connection.run("SELECT 0");
+        connection.run("SET here 1");
         for line in ["MOVE here 14", "COPY here there DB 14", "SWAPDB 0 14"] {
-            let reply = connection.ask(line);
+            let reply = connection.run(line);
             assert!(
                 reply.is_error("ERR one of the two databases is eventual"),
                 "{line}"
@@ -95,8 +97,8 @@ fn what_is_refused_says_why() {
 /// `INCREX` without bounds is a counter: increments on different nodes add up.
 #[test]
 fn conditional_commands_work_and_increx_counts() {
-    let cluster = Cluster::of_three(&SETTING);
-    let mut connections = [0, 1, 2].map(|node| enter(cluster.connect(node)));
+    let cluster = Cluster::of_three(&EVENTUAL_ARGS);
+    let mut connections = [0, 1, 2].map(|node| select_eventual(cluster.connect(node)));
     for (line, expected) in [
         ("MSETEX 2 {k}a hello {k}b 2 NX EX 1000", ":1"),
         ("DIGEST {k}a", "9555e8555c62dcfd"),
@@ -104,35 +106,35 @@ fn conditional_commands_work_and_increx_counts() {
         ("DELEX {k}b IFNE 1", ":1"),
     ] {
         assert_eq!(
-            crate::kit::shown(&connections[0].ask(line)),
+            crate::kit::format_reply(&connections[0].run(line)),
             expected,
             "{line}"
         );
     }
-    assert!(connections[0].ask("MSETEX 2 a 1 b 2").is_error("CROSSSLOT"));
+    assert!(connections[0].run("MSETEX 2 a 1 b 2").is_error("CROSSSLOT"));
     for _ in 0..20 {
         for connection in &mut connections {
-            let reply = connection.ask("INCREX hits BYINT 2 EX 1000 ENX");
+            let reply = connection.run("INCREX hits BYINT 2 EX 1000 ENX");
             assert_eq!(reply.elements()[1], integer(2));
         }
     }
     for connection in &mut connections {
         eventually("all increments arrive", || {
-            connection.ask("GET hits") == bulk("120")
+            connection.run("GET hits") == bulk("120")
         });
         eventually("the keys arrive", || {
-            connection.ask("EXISTS {k}a {k}b") == integer(1)
+            connection.run("EXISTS {k}a {k}b") == integer(1)
         });
-        assert!(connection.ask("TTL hits").int() > 0);
+        assert!(connection.run("TTL hits").int() > 0);
     }
 }
 
 #[test]
-fn databases_are_declared_while_they_are_empty() {
-    on_each(|server| {
-        let mut connection = Connection::open(server.port(), crate::kit::PATIENCE).unwrap();
-        connection.ask("SELECT 3");
-        connection.ask("SET key 1");
+fn only_empty_databases_can_change_their_kind() {
+    for_each_core_count(|server| {
+        let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
+        connection.run("SELECT 3");
+        connection.run("SET key 1");
         let mut set = |text: &str| {
             let words = ["CONFIG", "SET", "eventual-databases", text];
             connection.call(&words).expect("a reply")
@@ -141,32 +143,32 @@ fn databases_are_declared_while_they_are_empty() {
         assert!(set("16").text().contains("databases from 0 to 15"));
         assert!(set("x").text().contains("databases from 0 to 15"));
         assert_eq!(set("5 4 5"), ok());
-        let shown = connection.ask("CONFIG GET eventual-databases");
-        assert_eq!(shown.elements()[1], bulk("4 5"));
-        connection.ask("SELECT 4");
-        eventually("it is eventual", || connection.ask("SET key 1") == ok());
+        let setting = connection.run("CONFIG GET eventual-databases");
+        assert_eq!(setting.elements()[1], bulk("4 5"));
+        connection.run("SELECT 4");
+        eventually("it is eventual", || connection.run("SET key 1") == ok());
         assert!(
             connection
-                .ask("LPUSH list 1")
+                .run("LPUSH list 1")
                 .is_error("ERR LPUSH is refused")
         );
         let refused = connection.call(&["CONFIG", "SET", "eventual-databases", ""]);
         assert!(refused.unwrap().text().contains("database 4 has keys"));
-        assert_eq!(connection.ask("FLUSHALL"), ok());
-        eventually("it is empty", || connection.ask("DBSIZE") == integer(0));
+        assert_eq!(connection.run("FLUSHALL"), ok());
+        eventually("it is empty", || connection.run("DBSIZE") == integer(0));
         let emptied = connection.call(&["CONFIG", "SET", "eventual-databases", ""]);
         assert_eq!(emptied.unwrap(), ok());
-        assert_eq!(connection.ask("LPUSH list 1"), integer(1));
+        assert_eq!(connection.run("LPUSH list 1"), integer(1));
     });
 }
 
 /// What several cores have comes as one reply, and a client sees what it has written.
 #[test]
-fn commands_over_all_cores() {
-    on_each(|mut server| {
+fn multi_key_commands_span_all_cores() {
+    for_each_core_count(|mut server| {
         server.stop(libc::SIGTERM);
-        server.add_arguments(&SETTING);
-        server.begin();
+        server.add_arguments(&EVENTUAL_ARGS);
+        server.launch();
         let mut connection = open(&server);
         let keys: Vec<String> = (0..500).map(|n| format!("key:{n}")).collect();
         let pairs = keys.iter().map(|key| format!("{key} {key}"));
@@ -191,21 +193,21 @@ fn commands_over_all_cores() {
         let pairs = (1..500).map(|n| format!("MGET key:0 key:{n}"));
         let replies = connection.pipeline(&pairs.collect::<Vec<_>>()).unwrap();
         assert!(replies.iter().all(|reply| reply.elements().len() == 2));
-        let (mut cursor, mut met) = ("0".to_string(), Vec::new());
+        let (mut cursor, mut scanned) = ("0".to_string(), Vec::new());
         loop {
-            let reply = connection.ask(&format!("SCAN {cursor} COUNT 50"));
-            met.extend(reply.elements()[1].elements().iter().map(Value::text));
+            let reply = connection.run(&format!("SCAN {cursor} COUNT 50"));
+            scanned.extend(reply.elements()[1].elements().iter().map(Value::text));
             cursor = reply.elements()[0].text();
             if cursor == "0" {
                 break;
             }
         }
-        met.sort();
+        scanned.sort();
         let mut sorted = keys.clone();
         sorted.sort();
-        assert_eq!(met, sorted);
-        assert_eq!(connection.ask("KEYS key:*").elements().len(), 500);
-        assert!(keys.contains(&connection.ask("RANDOMKEY").text()));
+        assert_eq!(scanned, sorted);
+        assert_eq!(connection.run("KEYS key:*").elements().len(), 500);
+        assert!(keys.contains(&connection.run("RANDOMKEY").text()));
         // One after the other, and each reply in its place.
         let lines = [
             "MULTI",
@@ -220,22 +222,22 @@ fn commands_over_all_cores() {
         let pong = Value::Simple("PONG".into());
         let all = vec![integer(1), both, bulk("key:9"), pong];
         assert_eq!(replies[5], Value::Array(all));
-        assert_eq!(connection.ask("DEL key:1 key:2 none"), integer(2));
+        assert_eq!(connection.run("DEL key:1 key:2 none"), integer(2));
         let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[1], 2)";
         let reply = connection.call(&["EVAL", script, "1", "count", "40"]);
         assert_eq!(reply.unwrap(), integer(42));
-        assert!(connection.ask("FLUSHDB NOW").is_error("ERR syntax"));
+        assert!(connection.run("FLUSHDB NOW").is_error("ERR syntax"));
         let replies = connection.pipeline(&["SET k 1", "FLUSHDB", "INCR k", "DBSIZE"]);
         let expected = vec![ok(), ok(), integer(1), integer(1)];
         assert_eq!(replies.unwrap(), expected);
-        assert_eq!(connection.ask("FLUSHDB ASYNC"), ok());
-        assert_eq!(connection.ask("DBSIZE"), integer(0));
+        assert_eq!(connection.run("FLUSHDB ASYNC"), ok());
+        assert_eq!(connection.run("DBSIZE"), integer(0));
     });
 }
 
 #[test]
-fn full_memory_takes_the_oldest_or_refuses() {
-    let args = [&SETTING[..], &["--maxmemory", "60mb"]].concat();
+fn maxmemory_evicts_the_oldest_keys_or_rejects_writes() {
+    let args = [&EVENTUAL_ARGS[..], &["--maxmemory", "60mb"]].concat();
     let server = Server::start(1, &args);
     let mut connection = open(&server);
     let value = "x".repeat(1000);
@@ -249,14 +251,14 @@ fn full_memory_takes_the_oldest_or_refuses() {
     };
     assert!(fill(&mut connection, "refused", 80_000) > 0);
     eventually("it says so", || {
-        connection.ask("SET one more").is_error("OOM")
+        connection.run("SET one more").is_error("OOM")
     });
-    assert_eq!(connection.ask("GET refused:0"), bulk(&value));
-    connection.ask("CONFIG SET maxmemory-policy allkeys-lru");
-    eventually("there is room", || connection.ask("SET one more") == ok());
+    assert_eq!(connection.run("GET refused:0"), bulk(&value));
+    connection.run("CONFIG SET maxmemory-policy allkeys-lru");
+    eventually("there is room", || connection.run("SET one more") == ok());
     assert_eq!(fill(&mut connection, "taken", 80_000), 0);
-    assert_eq!(connection.ask("GET refused:0"), Value::Nil);
-    assert_eq!(connection.ask("GET taken:79999"), bulk(&value));
+    assert_eq!(connection.run("GET refused:0"), Value::Nil);
+    assert_eq!(connection.run("GET taken:79999"), bulk(&value));
 }
 
 fn application(script: &str) -> PathBuf {
@@ -265,40 +267,40 @@ fn application(script: &str) -> PathBuf {
 }
 
 /// Runs a site on one of three nodes, and kills the other two.
-fn goes_on(interpreter: &Path, script: &str) {
-    let mut cluster = Cluster::of_three(&SETTING);
-    enter(cluster.connect(0));
-    let mut command = program(interpreter);
+fn survives_quorum_loss(interpreter: &Path, script: &str) {
+    let mut cluster = Cluster::of_three(&EVENTUAL_ARGS);
+    select_eventual(cluster.connect(0));
+    let mut command = timed_command(interpreter);
     command.arg(application(script)).arg(cluster.address(0));
-    cluster.beside(0, &mut command);
+    cluster.set_namespace(0, &mut command);
     let mut script = Script::start(command);
     assert_eq!(script.line(), "kill");
     cluster.kill(1);
     cluster.kill(2);
-    script.tell("killed");
+    script.send_line("killed");
     assert_eq!(script.line(), "site: all well");
 }
 
 #[test]
-fn flask_and_django_go_on_alone() {
-    goes_on(&python(), "eventual_site.py");
+fn flask_and_django_survive_quorum_loss() {
+    survives_quorum_loss(&python(), "eventual_site.py");
 }
 
 #[test]
-fn express_sessions_and_rate_limits_go_on_alone() {
-    goes_on(Path::new("node"), "eventual_site.js");
+fn express_sessions_and_rate_limits_survive_quorum_loss() {
+    survives_quorum_loss(Path::new("node"), "eventual_site.js");
 }
 
 /// The same site that others run on a database with a log.
 #[test]
-fn django_redis_runs_there() {
+fn django_redis_works_on_an_eventual_database() {
     let server = Server::start(4, &["--eventual-databases", "1"]);
-    let mut connection = Connection::open(server.port(), crate::kit::PATIENCE).unwrap();
-    connection.ask("SELECT 1");
-    eventually("it serves", || !connection.ask("GET a").is_error("LOADING"));
+    let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
+    connection.run("SELECT 1");
+    eventually("it serves", || !connection.run("GET a").is_error("LOADING"));
     let script = application("django_site.py");
     let address = format!("127.0.0.1:{}", server.port());
     let args = [script.display().to_string(), address];
-    let said = crate::clients::run(&python(), &args, None);
-    assert!(said.contains("all well"), "{said}");
+    let output = crate::clients::run(&python(), &args, None);
+    assert!(output.contains("all well"), "{output}");
 }

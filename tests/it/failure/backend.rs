@@ -6,14 +6,14 @@ use std::process::Command;
 
 use libc::{SYS_io_uring_enter, SYS_io_uring_register, SYS_io_uring_setup};
 
-use super::kernel::{for_nobody, nobody_with, start};
+use super::kernel::{start, unprivileged_install, unprivileged_with_memlock};
 use super::{ARGS, check, is_root, set};
-use crate::kit::{Cluster, Connection, Node, SMALL, bulk, field, ok, program};
+use crate::kit::{Cluster, Connection, Node, SMALL_LOG, bulk, field, ok, program};
 
 const FALLBACK: &str = "falling back to epoll";
 
 fn backend(connection: &mut Connection) -> String {
-    let info = connection.ask("INFO server").text();
+    let info = connection.run("INFO server").text();
     let name = field(&info, "io_backend").expect("a backend");
     let api = if name == "uring" { "io_uring" } else { name };
     assert_eq!(field(&info, "multiplexing_api"), Some(api));
@@ -117,14 +117,14 @@ fn uring_does_not_fall_back_and_names_the_remedies() {
         let mut node = start(program(), directory.path(), &args, |command| {
             filter(command, SYS_io_uring_setup, fail_with(errno));
         });
-        let ended = node.wait_for_end();
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        assert!(ended.output.contains(advice), "{}", ended.output);
+        let exit = node.wait_for_exit();
+        assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+        assert!(exit.output.contains(advice), "{}", exit.output);
     }
 }
 
 #[test]
-fn each_backend_opens_what_the_other_left_in_a_crash() {
+fn each_backend_recovers_from_a_crash_of_the_other() {
     let directory = tempfile::tempdir().unwrap();
     for (round, wanted) in ["auto", "epoll", "uring", "epoll"].into_iter().enumerate() {
         let args = [&ARGS[..], &["--io-backend", wanted]].concat();
@@ -142,7 +142,7 @@ fn each_backend_opens_what_the_other_left_in_a_crash() {
 
 #[test]
 fn a_cluster_can_mix_backends() {
-    let mut cluster = Cluster::together(3, 1, &SMALL[..]);
+    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[..]);
     let peers = cluster.peers(3);
     for (node, wanted) in ["epoll", "uring", "epoll"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--io-backend", wanted]);
@@ -152,51 +152,57 @@ fn a_cluster_can_mix_backends() {
         assert_eq!(set(&mut cluster.connect(node), node), ok());
         let read = cluster
             .connect((node + 1) % 3)
-            .ask(&format!("GET key:{node}"));
+            .run(&format!("GET key:{node}"));
         assert_eq!(read, bulk(format!("value:{node}")));
     }
     cluster.expect_equal_digests();
 }
 
 #[test]
-fn nobody_has_io_uring_with_8_mib_of_lockable_memory() {
-    if !is_root("nobody_has_io_uring_with_8_mib_of_lockable_memory") {
+fn an_unprivileged_user_gets_io_uring_with_8_mib_memlock() {
+    if !is_root("an_unprivileged_user_gets_io_uring_with_8_mib_memlock") {
         return;
     }
-    let (_directory, binary, data) = for_nobody();
+    let (_directory, binary, data) = unprivileged_install();
     let args = ["--cores", "4", "--log-segment-size", "1mb"];
     // Again and again at once: the kernel gives locked memory back late.
     for round in 0..4 {
-        let mut node = start(&binary, &data, &args, nobody_with(8 << 20));
+        let mut node = start(&binary, &data, &args, unprivileged_with_memlock(8 << 20));
         let mut connection = node.connect();
         assert_eq!(backend(&mut connection), "uring");
         check(&mut connection, round);
         assert_eq!(set(&mut connection, round), ok());
-        assert_eq!(connection.ask("SAVE"), ok());
+        assert_eq!(connection.run("SAVE"), ok());
         node.kill();
     }
 }
 
 #[test]
-fn too_little_lockable_memory_is_named() {
-    if !is_root("too_little_lockable_memory_is_named") {
+fn a_low_memlock_limit_is_reported() {
+    if !is_root("a_low_memlock_limit_is_reported") {
         return;
     }
-    let (_directory, binary, data) = for_nobody();
-    let names_it = |text: &str| {
+    let (_directory, binary, data) = unprivileged_install();
+    let mentions_limit = |text: &str| {
         ["ulimit -l", "LimitMEMLOCK"]
             .iter()
             .all(|p| text.contains(p))
     };
     for kib in [0, 64, 300] {
         let args = ["--cores", "8", "--io-backend", "uring"];
-        let ended = start(&binary, &data, &args, nobody_with(kib << 10)).wait_for_end();
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        assert!(names_it(&ended.output), "{}", ended.output);
+        let exit =
+            start(&binary, &data, &args, unprivileged_with_memlock(kib << 10)).wait_for_exit();
+        assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+        assert!(mentions_limit(&exit.output), "{}", exit.output);
 
-        let mut node = start(&binary, &data, &args[..2], nobody_with(kib << 10));
+        let mut node = start(
+            &binary,
+            &data,
+            &args[..2],
+            unprivileged_with_memlock(kib << 10),
+        );
         assert_eq!(backend(&mut node.connect()), "epoll");
-        assert!(names_it(&fallback(&node)), "{}", node.output());
+        assert!(mentions_limit(&fallback(&node)), "{}", node.output());
         node.kill();
     }
 }

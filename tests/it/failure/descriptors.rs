@@ -8,32 +8,32 @@ use std::os::unix::net::UnixStream;
 use super::kernel::{limit, start};
 use super::{ARGS, check, check_restarted, set_until_refused};
 use crate::kit::{
-    Certificates, Cluster, Connection, Node, PATIENCE, Secured, bulk, eventually, field, free_port,
-    ok, program,
+    Certificates, Cluster, Connection, Node, TEST_TIMEOUT, TlsConnection, bulk, eventually, field,
+    free_port, ok, program,
 };
 
 const LIMIT: u64 = 256;
 
 /// Connections to one listener: more than the limit, fewer than its backlog.
-const CROWD: usize = 300;
+const FLOOD_SIZE: usize = 300;
 
 const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 
 fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts");
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     stream
 }
 
 /// Idle connections. Returns once the node has accepted them, which it does in order.
-fn crowd(port: u16) -> Vec<TcpStream> {
+fn flood(port: u16) -> Vec<TcpStream> {
     quorate::rt::descriptors_max();
-    let crowd = (0..CROWD).map(|_| connect(port)).collect();
+    let idle = (0..FLOOD_SIZE).map(|_| connect(port)).collect();
     let mut last = connect(port);
     // Every listener ends a connection that ends.
     let _ = last.shutdown(std::net::Shutdown::Write);
     let _ = std::io::copy(&mut last, &mut std::io::sink());
-    crowd
+    idle
 }
 
 fn first_line(stream: impl std::io::Read) -> String {
@@ -43,7 +43,7 @@ fn first_line(stream: impl std::io::Read) -> String {
 }
 
 fn maxclients(connection: &mut Connection) -> u64 {
-    let reply = connection.ask("CONFIG GET maxclients");
+    let reply = connection.run("CONFIG GET maxclients");
     reply.elements()[1].text().parse().unwrap()
 }
 
@@ -72,39 +72,39 @@ pub(super) fn set_soft_limit(process_id: u32, soft: u64) -> u64 {
 /// Writes across several log segments and takes a checkpoint. Returns the number of keys.
 fn expect_new_files(connection: &mut Connection) -> usize {
     assert_eq!(set_until_refused(connection, 300), (300, None));
-    assert_eq!(connection.ask("SAVE"), ok());
+    assert_eq!(connection.run("SAVE"), ok());
     300
 }
 
 #[test]
-fn maxclients_is_fitted_to_the_limit_at_the_start_and_in_config_set() {
+fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = start(program(), directory.path(), &ARGS, |command| {
         limit(command, libc::RLIMIT_NOFILE, LIMIT);
     });
     let mut first = node.connect();
-    let fitting = maxclients(&mut first);
-    assert!((LIMIT / 2..LIMIT).contains(&fitting), "{fitting}");
-    let warning = format!("maxclients is lowered from 10000 to {fitting}");
+    let lowered = maxclients(&mut first);
+    assert!((LIMIT / 2..LIMIT).contains(&lowered), "{lowered}");
+    let warning = format!("maxclients is lowered from 10000 to {lowered}");
     assert!(node.output().contains(&warning), "{}", node.output());
-    let refused = first.ask(&format!("CONFIG SET timeout 9 maxclients {}", fitting + 1));
-    let advice = format!("try with {fitting}");
+    let refused = first.run(&format!("CONFIG SET timeout 9 maxclients {}", lowered + 1));
+    let advice = format!("try with {lowered}");
     assert!(refused.text().ends_with(&advice), "{refused:?}");
-    assert_eq!(first.ask("CONFIG GET timeout").elements()[1], bulk("0"));
-    assert_eq!(first.ask("CONFIG SET maxclients 5"), ok());
-    assert_eq!(first.ask(&format!("CONFIG SET maxclients {fitting}")), ok());
+    assert_eq!(first.run("CONFIG GET timeout").elements()[1], bulk("0"));
+    assert_eq!(first.run("CONFIG SET maxclients 5"), ok());
+    assert_eq!(first.run(&format!("CONFIG SET maxclients {lowered}")), ok());
 
-    let crowd = crowd(node.port);
-    assert_eq!(first_line(&crowd[CROWD - 1]), TOO_MANY);
-    let clients = first.ask("INFO clients").text();
+    let idle = flood(node.port);
+    assert_eq!(first_line(&idle[FLOOD_SIZE - 1]), TOO_MANY);
+    let clients = first.run("INFO clients").text();
     let connected: u64 = field(&clients, "connected_clients")
         .unwrap()
         .parse()
         .unwrap();
     // A connection of the node's start may have left since.
-    assert!((fitting - 1..=fitting).contains(&connected), "{connected}");
+    assert!((lowered - 1..=lowered).contains(&connected), "{connected}");
     let written = expect_new_files(&mut first);
-    drop(crowd);
+    drop(idle);
     check(&mut node.connect(), written);
     node.kill();
     check_restarted(directory.path(), written);
@@ -126,9 +126,9 @@ impl Listeners {
         let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new());
         let socket = directory.path().join("socket").display().to_string();
         let (tls, http, peer) = (free_port(), free_port(), free_port());
-        let secured = certificates.arguments(tls);
+        let tls_args = certificates.arguments(tls);
         let ports = [http, peer].map(|port| port.to_string());
-        let mut args: Vec<&str> = secured.iter().map(String::as_str).collect();
+        let mut args: Vec<&str> = tls_args.iter().map(String::as_str).collect();
         args.extend(ARGS);
         args.extend(["--io-backend", backend, "--unixsocket", &socket]);
         args.extend(["--http-port", &ports[0], "--peer-port", &ports[1]]);
@@ -150,14 +150,16 @@ impl Listeners {
     }
 
     /// A crowd on each listener.
-    fn crowd(&self) -> (Vec<Vec<TcpStream>>, Vec<UnixStream>) {
+    fn flood(&self) -> (Vec<Vec<TcpStream>>, Vec<UnixStream>) {
         let ports = [self.tls, self.http, self.node.port, self.peer];
-        let crowds = ports.map(crowd).into();
+        let idle = ports.map(flood).into();
         let connect = |_| UnixStream::connect(&self.socket).unwrap();
-        let local: Vec<_> = (0..CROWD).map(connect).collect();
-        local[CROWD - 1].set_read_timeout(Some(PATIENCE)).unwrap();
-        assert_eq!(first_line(&local[CROWD - 1]), TOO_MANY);
-        (crowds, local)
+        let local: Vec<_> = (0..FLOOD_SIZE).map(connect).collect();
+        local[FLOOD_SIZE - 1]
+            .set_read_timeout(Some(TEST_TIMEOUT))
+            .unwrap();
+        assert_eq!(first_line(&local[FLOOD_SIZE - 1]), TOO_MANY);
+        (idle, local)
     }
 
     fn expect_no_shortage(&self) {
@@ -173,19 +175,19 @@ impl Listeners {
 }
 
 #[test]
-fn crowds_on_all_listeners_leave_room_for_files_and_health_probes() {
+fn floods_on_all_listeners_leave_descriptors_for_files_and_health_probes() {
     for backend in ["auto", "epoll"] {
         let mut listeners = Listeners::start(backend, Some(LIMIT));
         let mut first = listeners.node.connect();
-        let crowds = listeners.crowd();
+        let idle = listeners.flood();
         expect_new_files(&mut first);
         assert!(listeners.is_live(), "{backend}");
         listeners.expect_no_shortage();
-        drop(crowds);
+        drop(idle);
         let client = listeners.certificates.client();
         eventually("a TLS client is served", || {
-            Secured::connect(&client, listeners.tls)
-                .ask("PING")
+            TlsConnection::connect(&client, listeners.tls)
+                .run("PING")
                 .as_deref()
                 == Some("+PONG")
         });
@@ -193,7 +195,7 @@ fn crowds_on_all_listeners_leave_room_for_files_and_health_probes() {
 }
 
 #[test]
-fn http_subscribers_and_clients_leave_room_for_health_probes() {
+fn http_subscribers_and_clients_leave_descriptors_for_health_probes() {
     let listeners = Listeners::start("auto", Some(LIMIT));
     eventually("the node is ready", || {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", listeners.http)) else {
@@ -211,13 +213,13 @@ fn http_subscribers_and_clients_leave_room_for_health_probes() {
     };
     // All connections but the probe's.
     let _subscribers: Vec<_> = (1..LIMIT / 8).map(subscribe).collect();
-    let _crowds = [listeners.tls, listeners.node.port].map(crowd);
+    let _idle = [listeners.tls, listeners.node.port].map(flood);
     assert!(listeners.is_live());
 }
 
 #[test]
 fn the_cluster_version_is_saved_once_there_are_descriptors() {
-    let mut cluster = Cluster::together(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers];
     cluster.start(0, &args);
@@ -232,12 +234,12 @@ fn the_cluster_version_is_saved_once_there_are_descriptors() {
     let is_saved = |version: &str| std::fs::read_to_string(&path).unwrap().trim() == version;
     eventually("version 2 is saved", || is_saved("2"));
     // Opens the files of the next write.
-    assert_eq!(admin.ask("SET k v"), ok());
+    assert_eq!(admin.run("SET k v"), ok());
     let soft = set_soft_limit(cluster.process_id(follower), 3);
     let remove = format!("RAFT REMOVEPEER {old}");
-    eventually("the removal", || admin.ask(&remove) == ok());
+    eventually("the removal", || admin.run(&remove) == ok());
     eventually("the save fails", || {
-        cluster.said(follower).contains("cannot persist")
+        cluster.output(follower).contains("cannot persist")
     });
     set_soft_limit(cluster.process_id(follower), soft);
     eventually("version 3 is saved", || is_saved("3"));
@@ -250,12 +252,12 @@ fn no_listener_uses_the_reserve_of_a_lowered_limit() {
     let mut first = listeners.node.connect();
     set_soft_limit(listeners.node.process_id(), LIMIT);
     assert!(maxclients(&mut first) > LIMIT);
-    let clients = crowd(listeners.node.port);
-    assert_eq!(first_line(&clients[CROWD - 1]), TOO_MANY);
-    let crowds = listeners.crowd();
+    let clients = flood(listeners.node.port);
+    assert_eq!(first_line(&clients[FLOOD_SIZE - 1]), TOO_MANY);
+    let idle = listeners.flood();
     expect_new_files(&mut first);
     listeners.expect_no_shortage();
-    drop((clients, crowds));
+    drop((clients, idle));
     eventually("HTTP answers", || listeners.is_live());
 }
 
@@ -265,28 +267,28 @@ fn nodes_without_descriptors_wait_for_peer_links_and_clients() {
     let (leader, restarted) = (cluster.leader(), cluster.follower());
     let others = [leader, 3 - leader - restarted];
     let mut client = cluster.connect(leader);
-    assert_eq!(client.ask("SET before 1"), ok());
+    assert_eq!(client.run("SET before 1"), ok());
     let limits = others.map(|node| set_soft_limit(cluster.process_id(node), 3));
     cluster.kill(restarted);
     cluster.start(restarted, &[]);
     let mut waiting = Vec::new();
     for node in others {
         // io_uring's pending accept has the old limit: its connection is rejected, not kept waiting.
-        let open = || cluster.entrance(node).open(PATIENCE).unwrap();
+        let open = || cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
         drop(open());
         waiting.push(open());
         for text in ["cannot accept a peer connection", "connections wait"] {
-            eventually(text, || cluster.said(node).contains(text));
+            eventually(text, || cluster.output(node).contains(text));
         }
     }
     for (node, soft) in others.into_iter().zip(limits) {
-        assert!(cluster.is_running(node), "{}", cluster.said(node));
+        assert!(cluster.is_running(node), "{}", cluster.output(node));
         set_soft_limit(cluster.process_id(node), soft);
     }
     for connection in &mut waiting {
-        assert_eq!(connection.ask("PING").text(), "PONG");
+        assert_eq!(connection.run("PING").text(), "PONG");
     }
-    eventually("a write on all nodes", || client.ask("SET after 2") == ok());
+    eventually("a write on all nodes", || client.run("SET after 2") == ok());
     cluster.wait_for_all(3);
     cluster.expect_equal_digests();
 }

@@ -7,14 +7,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::{ARGS, check, check_restarted, is_root, set, set_until_refused};
-use crate::kit::{Node, Value, eventually, free_port, ok, run_to_end, skip};
+use crate::kit::{Node, Value, eventually, free_port, ok, run_to_exit, skip};
 
 /// Something mounted below a directory of the test.
 pub struct Mounted {
-    place: PathBuf,
+    mount_point: PathBuf,
     _directory: tempfile::TempDir,
     /// What it lies on.
-    below: Option<Box<Mounted>>,
+    backing: Option<Box<Mounted>>,
 }
 
 fn run(program: &str, args: &[&str]) -> bool {
@@ -22,74 +22,78 @@ fn run(program: &str, args: &[&str]) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-fn path(place: &Path) -> &str {
-    place.to_str().expect("a path in UTF-8")
+fn path(mount_point: &Path) -> &str {
+    mount_point.to_str().expect("a path in UTF-8")
 }
 
 impl Mounted {
     /// A file system in memory of so many KiB; none where that is not allowed.
-    pub fn memory(kib: usize) -> Option<Mounted> {
+    pub fn tmpfs(kib: usize) -> Option<Mounted> {
         let directory = tempfile::tempdir().expect("a directory");
-        let place = directory.path().to_path_buf();
+        let mount_point = directory.path().to_path_buf();
         let size = format!("size={kib}k");
         let done = run(
             "mount",
-            &["-t", "tmpfs", "-o", &size, "tmpfs", path(&place)],
+            &["-t", "tmpfs", "-o", &size, "tmpfs", path(&mount_point)],
         );
         if !done {
             skip("cannot mount a tmpfs");
         }
         done.then_some(Mounted {
-            place,
+            mount_point,
             _directory: directory,
-            below: None,
+            backing: None,
         })
     }
 
     /// A disk whose blocks come from a file system in memory that is smaller than it.
-    fn disk(kib: usize, below: Mounted) -> Option<Mounted> {
-        let image = below.place.join("image");
+    fn loop_device(kib: usize, backing: Mounted) -> Option<Mounted> {
+        let image = backing.mount_point.join("image");
         let file = fs::File::create(&image).expect("an image");
         file.set_len(kib as u64 * 1024).expect("an image");
         let directory = tempfile::tempdir().expect("a directory");
-        let place = directory.path().to_path_buf();
+        let mount_point = directory.path().to_path_buf();
         let done = run("mkfs.ext4", &["-q", "-O", "^has_journal", path(&image)])
-            && run("mount", &["-o", "loop", path(&image), path(&place)]);
+            && run("mount", &["-o", "loop", path(&image), path(&mount_point)]);
         if !done {
             skip("cannot create and mount an ext4 loop device");
         }
         done.then_some(Mounted {
-            place,
+            mount_point,
             _directory: directory,
-            below: Some(below.into()),
+            backing: Some(backing.into()),
         })
     }
 
-    /// Has a disk of [`Mounted::disk`] take no more writes, also where it took some before.
+    /// Has a disk of [`Mounted::loop_device`] take no more writes, also where it took some before.
     fn fail(&self) {
-        let below = &self.below.as_ref().expect("a disk on another one").place;
-        let image = below.join("image");
+        let backing = &self
+            .backing
+            .as_ref()
+            .expect("a disk on another one")
+            .mount_point;
+        let image = backing.join("image");
         assert!(run(
             "fallocate",
             &["-p", "-o", "0", "-l", "48m", path(&image)]
         ));
-        drop(fs::write(below.join("junk"), vec![1; 48 << 20]));
+        drop(fs::write(backing.join("junk"), vec![1; 48 << 20]));
     }
 
     /// Resizes a tmpfs so that only `kib` are free. A node cannot react half-way, as it could to a growing file.
     pub fn fill(&self, kib: u64) {
-        let place = CString::new(path(&self.place)).expect("a path");
+        let mount_point = CString::new(path(&self.mount_point)).expect("a path");
         // It fails if the node has written meanwhile.
         eventually("the tmpfs is resized", || {
             // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
             let found = unsafe {
                 let mut found: libc::statvfs = std::mem::zeroed();
-                assert_eq!(libc::statvfs(place.as_ptr(), &mut found), 0);
+                assert_eq!(libc::statvfs(mount_point.as_ptr(), &mut found), 0);
                 found
             };
             let bytes = (found.f_blocks - found.f_bfree) * found.f_frsize + kib * 1024;
             let options = format!("remount,size={bytes}");
-            run("mount", &["-o", &options, path(&self.place)])
+            run("mount", &["-o", &options, path(&self.mount_point)])
         });
     }
 
@@ -100,32 +104,32 @@ impl Mounted {
 
     fn remount(&self, options: &str) {
         let options = format!("remount,{options}");
-        assert!(run("mount", &["-o", &options, path(&self.place)]));
+        assert!(run("mount", &["-o", &options, path(&self.mount_point)]));
     }
 
-    pub fn place(&self) -> &Path {
-        &self.place
+    pub fn mount_point(&self) -> &Path {
+        &self.mount_point
     }
 
     pub fn data(&self) -> PathBuf {
-        self.place.join("data")
+        self.mount_point.join("data")
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
         // At the latest when the last node on it is gone.
-        run("umount", &["-l", path(&self.place)]);
+        run("umount", &["-l", path(&self.mount_point)]);
     }
 }
 
 /// A node that wrote until its disk took no more, how many keys it acknowledged, and what
 /// it answers to writes since. It goes on reading.
-fn filled(disk: &Mounted, durability: &str) -> (Node, usize, String) {
+fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
     let args = [&ARGS[..], &["--durability", durability]].concat();
     let mut node = Node::start(&disk.data(), &args);
     let mut connection = node.connect();
-    let (mut count, mut again) = (0, String::new());
+    let (mut count, mut write_error) = (0, String::new());
     // A slow checkpoint can have a write refused, and then free space.
     eventually("a disk that stays full", || {
         let (written, refusal) = set_until_refused(&mut connection, 10_000);
@@ -135,20 +139,20 @@ fn filled(disk: &Mounted, durability: &str) -> (Node, usize, String) {
         };
         assert!(count > 100, "{durability}: only {count} writes: {refusal}");
         // Where that one had begun, it is open whether it comes back.
-        let fits = ["UNCERTAIN", "MISCONF"].map(|code| refusal.starts_with(code));
-        assert!(fits.contains(&true), "{durability}: {refusal}");
+        let is_expected = ["UNCERTAIN", "MISCONF"].map(|code| refusal.starts_with(code));
+        assert!(is_expected.contains(&true), "{durability}: {refusal}");
         check(&mut connection, count);
-        let Value::Error(reply) = connection.ask("SET a b") else {
+        let Value::Error(reply) = connection.run("SET a b") else {
             eventually("the log says so", || {
                 node.output().contains("log writes resumed")
             });
             return false;
         };
-        again = reply;
-        !again.contains("reserved for a checkpoint")
+        write_error = reply;
+        !write_error.contains("reserved for a checkpoint")
     });
     check(&mut connection, count);
-    (node, count, again)
+    (node, count, write_error)
 }
 
 #[test]
@@ -157,11 +161,14 @@ fn a_full_disk_refuses_writes_and_loses_none() {
         return;
     }
     for durability in ["low", "high"] {
-        let Some(disk) = Mounted::memory(12 * 1024) else {
+        let Some(disk) = Mounted::tmpfs(12 * 1024) else {
             return;
         };
-        let (mut node, count, again) = filled(&disk, durability);
-        assert!(again.contains("No space left"), "{durability}: {again}");
+        let (mut node, count, write_error) = write_until_full(&disk, durability);
+        assert!(
+            write_error.contains("No space left"),
+            "{durability}: {write_error}"
+        );
         check(&mut node.connect(), count);
         assert!(node.output().contains("No space left"), "{}", node.output());
         node.kill();
@@ -172,11 +179,11 @@ fn a_full_disk_refuses_writes_and_loses_none() {
 }
 
 #[test]
-fn a_checkpoint_without_room_leaves_the_node_as_it_was() {
-    if !is_root("a_checkpoint_without_room_leaves_the_node_as_it_was") {
+fn a_checkpoint_on_a_full_disk_fails_without_harm() {
+    if !is_root("a_checkpoint_on_a_full_disk_fails_without_harm") {
         return;
     }
-    let Some(disk) = Mounted::memory(24 * 1024) else {
+    let Some(disk) = Mounted::tmpfs(24 * 1024) else {
         return;
     };
     let mut node = Node::start(&disk.data(), &ARGS);
@@ -185,12 +192,12 @@ fn a_checkpoint_without_room_leaves_the_node_as_it_was() {
     assert_eq!((count, refusal), (500, None));
     // The log has a segment ahead; nothing is left for anybody else.
     disk.fill(0);
-    let reply = connection.ask("SAVE");
+    let reply = connection.run("SAVE");
     assert!(matches!(reply, Value::Error(_)), "{reply:?}");
     check(&mut connection, count);
     assert!(node.output().contains("No space left"), "{}", node.output());
     disk.free();
-    assert_eq!(connection.ask("SAVE"), ok());
+    assert_eq!(connection.run("SAVE"), ok());
     node.kill();
     check_restarted(&disk.data(), count);
 }
@@ -201,32 +208,32 @@ fn a_start_on_a_full_disk_is_refused() {
         return;
     }
     for kib in [4, 64, 512] {
-        let Some(disk) = Mounted::memory(kib) else {
+        let Some(disk) = Mounted::tmpfs(kib) else {
             return;
         };
-        let ended = run_to_end(&disk.data(), free_port(), &ARGS);
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        let named = ended.output.contains("No space left");
-        assert!(named, "{kib} KiB: {}", ended.output);
+        let exit = run_to_exit(&disk.data(), free_port(), &ARGS);
+        assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+        let is_reported = exit.output.contains("No space left");
+        assert!(is_reported, "{kib} KiB: {}", exit.output);
     }
 }
 
 #[test]
-fn a_read_only_disk_is_named() {
-    if !is_root("a_read_only_disk_is_named") {
+fn a_read_only_disk_is_reported() {
+    if !is_root("a_read_only_disk_is_reported") {
         return;
     }
-    let Some(disk) = Mounted::memory(16 * 1024) else {
+    let Some(disk) = Mounted::tmpfs(16 * 1024) else {
         return;
     };
     let mut node = Node::start(&disk.data(), &ARGS);
     let (count, _) = set_until_refused(&mut node.connect(), 20);
     node.stop();
     disk.remount("ro");
-    let ended = run_to_end(&disk.data(), free_port(), &ARGS);
-    assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
+    let exit = run_to_exit(&disk.data(), free_port(), &ARGS);
+    assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     for part in ["Read-only", "writable", "data"] {
-        assert!(ended.output.contains(part), "{part}: {}", ended.output);
+        assert!(exit.output.contains(part), "{part}: {}", exit.output);
     }
     disk.remount("rw");
     check_restarted(&disk.data(), count);
@@ -235,15 +242,15 @@ fn a_read_only_disk_is_named() {
 /// A disk that has taken writes and takes none any more, while the file system believes in room: that is no
 /// full disk.
 #[test]
-fn a_failing_disk_is_told_and_nothing_is_acknowledged_after_it() {
-    if !is_root("a_failing_disk_is_told_and_nothing_is_acknowledged_after_it") {
+fn a_disk_failure_is_reported_and_stops_acknowledgements() {
+    if !is_root("a_disk_failure_is_reported_and_stops_acknowledgements") {
         return;
     }
     for durability in ["low", "high"] {
-        let Some(below) = Mounted::memory(24 * 1024) else {
+        let Some(backing) = Mounted::tmpfs(24 * 1024) else {
             return;
         };
-        let Some(disk) = Mounted::disk(48 * 1024, below) else {
+        let Some(disk) = Mounted::loop_device(48 * 1024, backing) else {
             return;
         };
         let args = [&ARGS[..], &["--durability", durability]].concat();
@@ -260,11 +267,14 @@ fn a_failing_disk_is_told_and_nothing_is_acknowledged_after_it() {
             Some((number, set(&mut connection, number))).filter(|(_, reply)| *reply != ok())
         });
         let (count, refusal) = refused.expect("a refusal");
-        let told = "MISCONF the log cannot be written";
-        let fits = refusal.is_error("UNCERTAIN") || refusal.is_error(told);
-        assert!(fits, "{durability}: {refusal:?}");
-        let again = connection.ask("SET a b");
-        assert!(again.is_error(told), "{durability}: {again:?}");
+        let expected = "MISCONF the log cannot be written";
+        let is_expected = refusal.is_error("UNCERTAIN") || refusal.is_error(expected);
+        assert!(is_expected, "{durability}: {refusal:?}");
+        let write_error = connection.run("SET a b");
+        assert!(
+            write_error.is_error(expected),
+            "{durability}: {write_error:?}"
+        );
         check(&mut connection, count);
         node.kill();
     }

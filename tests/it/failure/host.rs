@@ -44,7 +44,7 @@ fn memory_and_cores_follow_the_process_own_cgroup() {
         mount --bind cgroup /proc/$$/cgroup
         mount --bind mountinfo /proc/$$/mountinfo"#;
     let mut node = start_after(prepare, directory.path(), &["--maxmemory", "25%"]);
-    let info = node.connect().ask("INFO").text();
+    let info = node.connect().run("INFO").text();
     assert_eq!(field(&info, "total_system_memory"), Some("1000000000"));
     assert_eq!(field(&info, "maxmemory"), Some("250000000"));
     assert_eq!(field(&info, "cores"), Some("1"));
@@ -65,7 +65,7 @@ fn a_file_system_without_a_size_is_not_full() {
         assert_eq!(refusal, None, "{mount}");
         let large = connection.call(&["SET", "large", &"x".repeat(3 << 20)]);
         assert_eq!(large.unwrap(), ok());
-        assert_eq!(connection.ask("SAVE"), ok());
+        assert_eq!(connection.run("SAVE"), ok());
         check(&mut connection, written);
         node.stop();
     }

@@ -38,7 +38,7 @@ pub fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: 
 }
 
 /// The binary, and a directory, that an unprivileged user can use.
-pub fn for_nobody() -> (tempfile::TempDir, PathBuf, PathBuf) {
+pub fn unprivileged_install() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let directory = tempfile::tempdir().expect("a directory");
     let open = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
     open(directory.path()).expect("an open directory");
@@ -57,7 +57,7 @@ pub fn for_nobody() -> (tempfile::TempDir, PathBuf, PathBuf) {
     (directory, binary, data)
 }
 
-pub fn nobody_with(memlock: u64) -> impl Fn(&mut Command) {
+pub fn unprivileged_with_memlock(memlock: u64) -> impl Fn(&mut Command) {
     move |command| {
         command.uid(NOBODY).gid(NOBODY);
         limit(command, libc::RLIMIT_MEMLOCK, memlock);
@@ -65,37 +65,37 @@ pub fn nobody_with(memlock: u64) -> impl Fn(&mut Command) {
 }
 
 #[test]
-fn a_directory_that_cannot_be_written_is_named() {
-    if !is_root("a_directory_that_cannot_be_written_is_named") {
+fn an_unwritable_directory_is_reported() {
+    if !is_root("an_unwritable_directory_is_reported") {
         return;
     }
-    let (_directory, binary, data) = for_nobody();
+    let (_directory, binary, data) = unprivileged_install();
     std::os::unix::fs::chown(&data, Some(0), Some(0)).expect("an owner");
     for data in [data.clone(), data.join("below")] {
-        let mut node = start(&binary, &data, &ARGS, nobody_with(8 << 20));
-        let ended = node.wait_for_end();
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        let named = ended.output.contains("writable by the user");
-        assert!(named, "{}", ended.output);
+        let mut node = start(&binary, &data, &ARGS, unprivileged_with_memlock(8 << 20));
+        let exit = node.wait_for_exit();
+        assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+        let is_reported = exit.output.contains("writable by the user");
+        assert!(is_reported, "{}", exit.output);
     }
 }
 
 #[test]
-fn too_few_descriptors_to_start_are_named() {
+fn too_few_descriptors_at_startup_are_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     for count in [8, 12, 16, 20, 24, 32, 96] {
         let mut node = start(program(), directory.path(), &ARGS, |command| {
             limit(command, libc::RLIMIT_NOFILE, count);
         });
-        match node.serve_or_end() {
+        match node.connect_or_exit() {
             Ok(mut connection) => {
-                assert_eq!(connection.ask("PING"), Value::Simple("PONG".into()));
+                assert_eq!(connection.run("PING"), Value::Simple("PONG".into()));
                 node.stop();
             }
-            Err(ended) => {
-                assert_eq!(ended.status.code(), Some(1), "{count}: {}", ended.output);
-                let named = ended.output.contains("ulimit -n");
-                assert!(named, "{count}: {}", ended.output);
+            Err(exit) => {
+                assert_eq!(exit.status.code(), Some(1), "{count}: {}", exit.output);
+                let is_reported = exit.output.contains("ulimit -n");
+                assert!(is_reported, "{count}: {}", exit.output);
             }
         }
     }

@@ -8,9 +8,9 @@ mod host;
 mod kernel;
 mod open_files;
 mod script_memory;
+mod small_disks;
 mod space;
 mod start;
-mod tight;
 mod writeback;
 
 pub use disk::Mounted;
@@ -33,14 +33,14 @@ pub fn is_root(test: &str) -> bool {
 }
 
 fn set(connection: &mut Connection, number: usize) -> Value {
-    connection.ask(&format!("SET key:{number} value:{number}"))
+    connection.run(&format!("SET key:{number} value:{number}"))
 }
 
 /// Sets keys until the node refuses, at most `count`: how many were acknowledged, and the refusal.
 fn set_until_refused(connection: &mut Connection, count: usize) -> (usize, Option<Value>) {
     let value = "x".repeat(8000);
     for number in 0..count {
-        let reply = connection.ask(&format!("SET key:{number} value:{number}:{value}"));
+        let reply = connection.run(&format!("SET key:{number} value:{number}:{value}"));
         if reply != ok() {
             return (number, Some(reply));
         }
@@ -51,7 +51,7 @@ fn set_until_refused(connection: &mut Connection, count: usize) -> (usize, Optio
 /// Checks that the first `count` keys are there.
 fn check(connection: &mut Connection, count: usize) {
     for number in 0..count {
-        let value = connection.ask(&format!("GETRANGE key:{number} 0 {}", 6 + digits(number)));
+        let value = connection.run(&format!("GETRANGE key:{number} 0 {}", 6 + digits(number)));
         let expected = format!("value:{number}");
         let found = value.bytes();
         assert!(
@@ -70,7 +70,7 @@ fn check_restarted(directory: &Path, count: usize) {
     let mut node = Node::start(directory, &ARGS);
     let mut connection = node.connect();
     check(&mut connection, count);
-    assert_eq!(connection.ask("SET another one"), ok());
-    assert_eq!(connection.ask("GET another"), bulk("one"));
+    assert_eq!(connection.run("SET another one"), ok());
+    assert_eq!(connection.run("GET another"), bulk("one"));
     node.stop();
 }

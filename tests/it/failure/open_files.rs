@@ -6,9 +6,9 @@ use crate::kit::{Node, bulk, command, eventually, ok};
 /// Sends `count` writes without descriptors, until the log waits. All of them then succeed.
 fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
     let mut connection = node.connect();
-    assert_eq!(connection.ask("SET before 1"), ok());
+    assert_eq!(connection.run("SET before 1"), ok());
     let limit = set_soft_limit(node.process_id(), 3);
-    let refused = connection.ask("SAVE");
+    let refused = connection.run("SAVE");
     assert!(refused.is_error("ERR"), "{refused:?}");
     let value = "x".repeat(bytes);
     let writer = std::thread::spawn(move || {
@@ -23,8 +23,8 @@ fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
     });
     set_soft_limit(node.process_id(), limit);
     let mut connection = writer.join().unwrap();
-    assert_eq!(connection.ask("SAVE"), ok());
-    assert_eq!(connection.ask("GET before"), bulk("1"));
+    assert_eq!(connection.run("SAVE"), ok());
+    assert_eq!(connection.run("GET before"), bulk("1"));
     assert!(!node.output().contains("log failure"), "{}", node.output());
 }
 
@@ -45,7 +45,7 @@ fn the_fjall_log_waits_for_a_descriptor() {
     write_without_descriptors(&mut node, 1 << 20, 100);
     node.stop();
     let mut node = Node::start(directory.path(), &args);
-    assert_eq!(node.connect().ask("GET before"), bulk("1"));
+    assert_eq!(node.connect().run("GET before"), bulk("1"));
 }
 
 #[test]
@@ -59,17 +59,17 @@ fn the_change_feed_loses_nothing_without_descriptors() {
         let sizes = files.map(|file| file.unwrap().metadata().unwrap().len());
         sizes.collect::<Vec<u64>>()
     };
-    assert_eq!(connection.ask("SET before 1"), ok());
+    assert_eq!(connection.run("SET before 1"), ok());
     eventually("the feed has a file", || !sizes().is_empty());
     let limit = set_soft_limit(node.process_id(), 3);
     // Twice the size at which the feed starts a new file.
     let line = format!("SET {} 1", "k".repeat(50_000));
-    (0..42).for_each(|_| assert_eq!(connection.ask(&line), ok()));
+    (0..42).for_each(|_| assert_eq!(connection.run(&line), ok()));
     eventually("the feed has them", || {
         sizes().iter().sum::<u64>() > 42 * 50_000
     });
     set_soft_limit(node.process_id(), limit);
-    assert_eq!(connection.ask("SET after 1"), ok());
+    assert_eq!(connection.run("SET after 1"), ok());
     eventually("the feed has a new file", || sizes().len() == 2);
     assert!(!node.stop().contains("change feed"));
 }

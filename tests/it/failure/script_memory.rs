@@ -9,16 +9,16 @@ const MIB: u64 = 1 << 20;
 /// Takes 1.5 GB unless it is stopped, and counts how far it got.
 const GROW: &str = "local t = {} for i = 1, 1500 do t[i] = string.rep('x', 1e6) .. redis.call('incr', 'steps') end";
 
-fn limit_in_force(connection: &mut Connection) -> u64 {
-    let info = connection.ask("INFO memory").text();
+fn effective_limit(connection: &mut Connection) -> u64 {
+    let info = connection.run("INFO memory").text();
     field(&info, "script_max_memory").unwrap().parse().unwrap()
 }
 
 fn expect_stopped_at(connection: &mut Connection, script: &[&str], bytes: u64) {
     let reply = connection.call(script).unwrap();
-    let named = format!("script-max-memory ({bytes})");
+    let expected = format!("script-max-memory ({bytes})");
     assert!(
-        matches!(&reply, Value::Error(text) if text.contains(&named)),
+        matches!(&reply, Value::Error(text) if text.contains(&expected)),
         "{reply:?}"
     );
 }
@@ -43,10 +43,10 @@ fn leave_address_space(process_id: u32, free: u64) {
 }
 
 #[test]
-fn scripts_and_functions_stop_within_the_address_space_and_replay_alike() {
+fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::start(directory.path(), &ARGS);
-    assert_eq!(node.connect().ask("SET precious 1"), ok());
+    assert_eq!(node.connect().run("SET precious 1"), ok());
     let address_space = mapped_bytes(node.process_id()) + 400 * MIB;
     node.stop();
     let limited = || {
@@ -56,7 +56,7 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_alike() {
     };
     let mut node = limited();
     let mut client = node.connect();
-    let bytes = limit_in_force(&mut client);
+    let bytes = effective_limit(&mut client);
     assert!(bytes <= 256 * MIB, "{bytes}");
     let stops = |client: &mut Connection, words: &[&str]| {
         let reply = client.call(words).unwrap();
@@ -69,17 +69,17 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_alike() {
     let loaded = client.call(&["FUNCTION", "LOAD", &library]).unwrap();
     assert_eq!(loaded, bulk("l"));
     stops(&mut client, &["FCALL", "grow", "0"]);
-    let state = client.ask("MGET precious steps");
+    let state = client.run("MGET precious steps");
     node.kill();
 
     let mut node = limited();
-    assert_eq!(node.connect().ask("MGET precious steps"), state);
+    assert_eq!(node.connect().run("MGET precious steps"), state);
     node.kill();
     // With more room the limit rises, but not for what is in the log.
     let mut node = Node::start(directory.path(), &ARGS);
     let mut client = node.connect();
-    assert_eq!(client.ask("MGET precious steps"), state);
-    assert!(limit_in_force(&mut client) > bytes);
+    assert_eq!(client.run("MGET precious steps"), state);
+    assert!(effective_limit(&mut client) > bytes);
 }
 
 #[test]
@@ -89,15 +89,17 @@ fn the_smallest_member_sets_the_limit_until_it_is_removed() {
     let mut client = cluster.connect(leader);
     leave_address_space(cluster.process_id(small), 400 * MIB);
     eventually("the follower's report", || {
-        limit_in_force(&mut client) == 64 * MIB
+        effective_limit(&mut client) == 64 * MIB
     });
     expect_stopped_at(&mut client, &["EVAL", GROW, "0"], 64 * MIB);
     cluster.expect_equal_digests();
     let id = cluster.field(small, "raft_node_id");
     cluster.kill(small);
-    assert_eq!(limit_in_force(&mut client), 64 * MIB);
-    assert_eq!(client.ask(&format!("RAFT REMOVEPEER {id}")), ok());
-    eventually("the limit rises", || limit_in_force(&mut client) > 64 * MIB);
+    assert_eq!(effective_limit(&mut client), 64 * MIB);
+    assert_eq!(client.run(&format!("RAFT REMOVEPEER {id}")), ok());
+    eventually("the limit rises", || {
+        effective_limit(&mut client) > 64 * MIB
+    });
 }
 
 #[test]
@@ -105,13 +107,13 @@ fn an_explicit_limit_is_not_lowered_even_if_it_equals_the_default() {
     let directory = tempfile::tempdir().unwrap();
     let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
     let mut node = Node::start(directory.path(), &small);
-    assert!(limit_in_force(&mut node.connect()) <= 256 * MIB);
+    assert!(effective_limit(&mut node.connect()) <= 256 * MIB);
     node.stop();
     let explicit = [&small[..], &["--script-max-memory", "2gb"]].concat();
     let mut node = Node::start(directory.path(), &explicit);
     let mut client = node.connect();
-    assert_eq!(limit_in_force(&mut client), 2048 * MIB);
-    assert_eq!(client.ask("CONFIG SET script-max-memory 3mb"), ok());
+    assert_eq!(effective_limit(&mut client), 2048 * MIB);
+    assert_eq!(client.run("CONFIG SET script-max-memory 3mb"), ok());
     expect_stopped_at(&mut client, &["EVAL", GROW, "0"], 3 * MIB);
 }
 
@@ -124,14 +126,14 @@ fn the_default_is_lowered_only_from_cluster_version_3() {
         command.env("QUORATE_SPEAKS", "2");
     });
     let mut client = node.connect();
-    assert_eq!(limit_in_force(&mut client), 2048 * MIB);
+    assert_eq!(effective_limit(&mut client), 2048 * MIB);
     let large = GROW.replace("1500", "270");
     assert_eq!(client.call(&["EVAL", &large, "0"]).unwrap(), Value::Nil);
     node.kill();
     let mut node = Node::start(directory.path(), &small);
     let mut client = node.connect();
-    assert_eq!(client.ask("GET steps"), bulk("270"));
-    assert!(limit_in_force(&mut client) <= 256 * MIB);
+    assert_eq!(client.run("GET steps"), bulk("270"));
+    assert!(effective_limit(&mut client) <= 256 * MIB);
 }
 
 /// Each would add or copy gigabytes, with next to nothing on Lua's heap.
@@ -158,7 +160,7 @@ fn small_node(directory: &std::path::Path) -> (Node, Connection) {
     let mut client = node.connect();
     leave_address_space(node.process_id(), 400 * MIB);
     eventually("the node's report", || {
-        limit_in_force(&mut client) == 64 * MIB
+        effective_limit(&mut client) == 64 * MIB
     });
     (node, client)
 }
@@ -189,24 +191,24 @@ fn data_that_a_script_overwrites_or_removes_does_not_count_and_a_set_limit_lifts
     ] {
         succeeds(&mut client, &format!("for i = 1, 200 do {step} end"));
     }
-    assert_eq!(client.ask("CONFIG SET script-max-memory 8mb"), ok());
+    assert_eq!(client.run("CONFIG SET script-max-memory 8mb"), ok());
     succeeds(&mut client, "for i = 1, 150 do redis.call('set', i, v) end");
 }
 
 #[test]
-fn a_script_that_overwrites_gigabytes_has_a_redis_replica_resync() {
-    let (directory, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
+    let (directory, redis_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (node, mut client) = small_node(directory.path());
-    let redis = Redis::start_on(home.path(), &[]);
+    let redis = Redis::start_on(redis_dir.path(), &[]);
     let mut replica = redis.connect();
-    let follow = format!("REPLICAOF 127.0.0.1 {}", node.port);
-    assert_eq!(replica.ask(&follow), ok());
+    let replicaof = format!("REPLICAOF 127.0.0.1 {}", node.port);
+    assert_eq!(replica.run(&replicaof), ok());
     let mut run = |rounds: usize| {
         let step = "redis.call('set', 'k', v) redis.call('incr', 'steps')";
         let script = with_a_megabyte(&format!("for i = 1, {rounds} do {step} end"));
         assert_eq!(client.call(&["EVAL", &script, "0"]).unwrap(), Value::Nil);
-        let steps = client.ask("GET steps");
-        eventually("the replica has it", || replica.ask("GET steps") == steps);
+        let steps = client.run("GET steps");
+        eventually("the replica has it", || replica.run("GET steps") == steps);
         node.output().contains("full resync required")
     };
     assert_eq!([1, 10, 1000].map(&mut run), [false, false, true]);
@@ -215,21 +217,21 @@ fn a_script_that_overwrites_gigabytes_has_a_redis_replica_resync() {
 
 #[test]
 fn replicas_with_other_shard_counts_refuse_the_same_write() {
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
     leave_address_space(cluster.process_id(0), 400 * MIB);
-    eventually("the report", || limit_in_force(&mut client) == 64 * MIB);
-    assert_eq!(client.ask("FLUSHALL"), ok());
+    eventually("the report", || effective_limit(&mut client) == 64 * MIB);
+    assert_eq!(client.run("FLUSHALL"), ok());
     let reply = client.call(&["EVAL", &with_a_megabyte(DATA_HOGS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));
     // Twice the next value would cross 128 MiB.
-    assert_eq!(client.ask("DBSIZE"), Value::Int(133));
+    assert_eq!(client.run("DBSIZE"), Value::Int(133));
     cluster.kill(1);
     cluster.start(1, &[]);
     for node in 0..3 {
         eventually("the same keys", || {
-            cluster.ask(node, "DBSIZE") == Some(Value::Int(133))
+            cluster.try_run(node, "DBSIZE") == Some(Value::Int(133))
         });
     }
 }

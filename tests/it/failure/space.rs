@@ -15,7 +15,7 @@ fn the_first_unsynced_write_and_a_clean_stop_need_no_space() {
     let data = volume.path().join("data");
     let mut node = Node::start(&data, &ARGS);
     let mut connection = node.connect();
-    assert_eq!(connection.ask("CLIENT DURABILITY low"), ok());
+    assert_eq!(connection.run("CLIENT DURABILITY low"), ok());
     volume.fill();
     assert_eq!(set(&mut connection, 0), ok());
     node.stop();
@@ -32,7 +32,7 @@ fn a_received_checkpoint_is_published_once_there_is_space() {
     let mut node = Node::start(source.path(), &ARGS);
     let mut connection = node.connect();
     (0..100).for_each(|number| assert_eq!(set(&mut connection, number), ok()));
-    assert_eq!(connection.ask("SAVE"), ok());
+    assert_eq!(connection.run("SAVE"), ok());
     node.stop();
 
     let (from, to) = (
@@ -46,14 +46,14 @@ fn a_received_checkpoint_is_published_once_there_is_space() {
         let (sender, receiver) = (Store::open(&from).unwrap(), Store::open(&to).unwrap());
         let (meta, pieces) = sender.export().unwrap();
         let mut import = receiver.import(meta.origin.clone()).unwrap();
-        import.take_all(pieces).await.unwrap();
+        import.receive_all(pieces).await.unwrap();
         volume.fill();
         let mut finish = std::pin::pin!(import.finish());
         let early = tokio::time::timeout(Duration::from_millis(1500), &mut finish).await;
         volume.free();
         let published = match early {
             Ok(published) => published,
-            Err(_elapsed) => tokio::time::timeout(crate::kit::PATIENCE, finish)
+            Err(_elapsed) => tokio::time::timeout(crate::kit::TEST_TIMEOUT, finish)
                 .await
                 .unwrap(),
         };
@@ -62,7 +62,7 @@ fn a_received_checkpoint_is_published_once_there_is_space() {
         // A checkpoint that fails closes the storage engine. It reopens without another one.
         receiver.idle().await;
         volume.fill();
-        let writer = receiver.begin(meta.origin).unwrap();
+        let writer = receiver.start(meta.origin).unwrap();
         writer.finish().await.unwrap_err();
         receiver.idle().await;
         volume.free();

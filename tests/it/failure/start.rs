@@ -4,54 +4,54 @@ use std::fs;
 use std::net::TcpListener;
 
 use super::{ARGS, check, set};
-use crate::kit::{Node, free_port, ok, run_to_end};
+use crate::kit::{Node, free_port, ok, run_to_exit};
 
 /// Runs the binary with these arguments, which must end it with status 1 and this in its output.
-fn refused(args: &[&str], expected: &[&str]) {
+fn expect_start_error(args: &[&str], expected: &[&str]) {
     let directory = tempfile::tempdir().expect("a directory");
-    let ended = run_to_end(directory.path(), free_port(), args);
-    assert_eq!(ended.status.code(), Some(1), "{args:?}: {}", ended.output);
+    let exit = run_to_exit(directory.path(), free_port(), args);
+    assert_eq!(exit.status.code(), Some(1), "{args:?}: {}", exit.output);
     for part in expected {
         assert!(
-            ended.output.contains(part),
+            exit.output.contains(part),
             "{args:?}, {part}: {}",
-            ended.output
+            exit.output
         );
     }
 }
 
 #[test]
-fn wrong_settings_are_named() {
-    refused(
+fn invalid_settings_are_reported() {
+    expect_start_error(
         &["--prot", "1"],
         &["unknown directive 'prot'", "did you mean 'port'"],
     );
-    refused(&["--durabilty", "low"], &["did you mean 'durability'"]);
-    refused(
+    expect_start_error(&["--durabilty", "low"], &["did you mean 'durability'"]);
+    expect_start_error(
         &["--durability", "extreme"],
         &["durability", "low", "medium", "high"],
     );
-    refused(
+    expect_start_error(
         &["--log-backend", "paper"],
         &["log-backend", "segment", "fjall"],
     );
-    refused(&["--port", "65536"], &["port", "65535"]);
-    refused(&["--cores", "-1"], &["cores"]);
-    refused(&["--cores", "many"], &["cores"]);
-    refused(&["--log-segment-size", "1kb"], &["log-segment-size"]);
-    refused(&["--maxmemory", "much"], &["maxmemory", "memory value"]);
-    refused(&["--replicaof", "a 1"], &["replicaof", "whole cluster"]);
-    refused(
+    expect_start_error(&["--port", "65536"], &["port", "65535"]);
+    expect_start_error(&["--cores", "-1"], &["cores"]);
+    expect_start_error(&["--cores", "many"], &["cores"]);
+    expect_start_error(&["--log-segment-size", "1kb"], &["log-segment-size"]);
+    expect_start_error(&["--maxmemory", "much"], &["maxmemory", "memory value"]);
+    expect_start_error(&["--replicaof", "a 1"], &["replicaof", "whole cluster"]);
+    expect_start_error(
         &["--user", "alice +nosuch"],
         &["alice", "+nosuch", "Unknown command"],
     );
-    refused(&["--aclfile", "/nowhere"], &["opening file '/nowhere'"]);
-    refused(&["--core-list", "0-"], &["core-list"]);
-    refused(&["--loglevel", "loud"], &["loglevel", "notice"]);
+    expect_start_error(&["--aclfile", "/nowhere"], &["opening file '/nowhere'"]);
+    expect_start_error(&["--core-list", "0-"], &["core-list"]);
+    expect_start_error(&["--loglevel", "loud"], &["loglevel", "notice"]);
 }
 
 #[test]
-fn a_wrong_line_of_a_file_is_named() {
+fn an_invalid_config_line_is_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("quorate.conf");
     fs::write(&file, "# a comment\ncores 1\ntimeuot 5\n").expect("a file");
@@ -59,77 +59,69 @@ fn a_wrong_line_of_a_file_is_named() {
         .arg(&file)
         .output()
         .expect("it runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
     for part in ["quorate.conf", "3", "timeuot", "did you mean 'timeout'"] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(stderr.contains(part), "{part}: {stderr}");
     }
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn a_port_in_use_is_reported() {
     let listener = TcpListener::bind(("127.0.0.1", free_port())).expect("a listener");
     let port = listener.local_addr().expect("its address").port();
     let directory = tempfile::tempdir().expect("a directory");
-    let ended = run_to_end(directory.path(), port, &ARGS);
-    assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-    assert!(
-        ended.output.contains("is already in use"),
-        "{}",
-        ended.output
-    );
-    assert!(ended.output.contains("--port"), "{}", ended.output);
+    let exit = run_to_exit(directory.path(), port, &ARGS);
+    assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+    assert!(exit.output.contains("is already in use"), "{}", exit.output);
+    assert!(exit.output.contains("--port"), "{}", exit.output);
 }
 
 /// Listeners of one node share their port; those of two nodes must not.
 #[test]
-fn a_port_of_another_node_is_in_use() {
+fn two_nodes_cannot_share_a_port() {
     let (one, other) = (tempfile::tempdir(), tempfile::tempdir());
     let (one, other) = (one.expect("a directory"), other.expect("a directory"));
     let mut node = Node::start(one.path(), &ARGS);
     assert_eq!(set(&mut node.connect(), 0), ok());
-    let ended = run_to_end(other.path(), node.port, &ARGS);
-    assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-    assert!(
-        ended.output.contains("is already in use"),
-        "{}",
-        ended.output
-    );
+    let exit = run_to_exit(other.path(), node.port, &ARGS);
+    assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+    assert!(exit.output.contains("is already in use"), "{}", exit.output);
     check(&mut node.connect(), 1);
     node.stop();
 }
 
 #[test]
-fn a_directory_has_one_node() {
+fn two_nodes_cannot_share_a_directory() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut node = Node::start(directory.path(), &ARGS);
     let mut connection = node.connect();
     assert_eq!(set(&mut connection, 0), ok());
-    let ended = run_to_end(directory.path(), free_port(), &ARGS);
-    assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
+    let exit = run_to_exit(directory.path(), free_port(), &ARGS);
+    assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     let holder = node.process_id().to_string();
-    assert!(ended.output.contains(&holder), "{}", ended.output);
+    assert!(exit.output.contains(&holder), "{}", exit.output);
     assert_eq!(set(&mut connection, 1), ok());
     node.kill();
     super::check_restarted(directory.path(), 2);
 }
 
 #[test]
-fn an_address_of_another_machine_is_named() {
+fn a_non_local_bind_address_is_reported() {
     // Of the block that is kept for documentation.
-    refused(&["--bind", "192.0.2.1"], &["192.0.2.1"]);
+    expect_start_error(&["--bind", "192.0.2.1"], &["192.0.2.1"]);
 }
 
 #[test]
-fn a_file_in_place_of_the_directory_is_named() {
+fn a_data_directory_that_is_a_file_is_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("file");
     fs::write(&file, "no directory").expect("a file");
     for path in [file.clone(), file.join("below")] {
-        let ended = run_to_end(&path, free_port(), &ARGS);
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        let named = ended.output.contains("cannot use the directory");
-        assert!(named, "{}", ended.output);
+        let exit = run_to_exit(&path, free_port(), &ARGS);
+        assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+        let is_reported = exit.output.contains("cannot use the directory");
+        assert!(is_reported, "{}", exit.output);
     }
 }
 
@@ -141,9 +133,9 @@ fn the_log_of_the_other_backend_is_refused() {
         let mut node = Node::start(directory.path(), &with(first));
         assert_eq!(set(&mut node.connect(), 0), ok());
         node.stop();
-        let ended = run_to_end(directory.path(), free_port(), &with(second));
-        assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        assert!(ended.output.contains("log-backend"), "{}", ended.output);
+        let exit = run_to_exit(directory.path(), free_port(), &with(second));
+        assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+        assert!(exit.output.contains("log-backend"), "{}", exit.output);
         let mut node = Node::start(directory.path(), &with(first));
         check(&mut node.connect(), 1);
         node.stop();

@@ -17,8 +17,8 @@ struct FlakyDisk(Mounted);
 
 impl FlakyDisk {
     fn mount() -> Option<FlakyDisk> {
-        let disk = FlakyDisk(Mounted::memory(40 * 1024)?);
-        fs::create_dir(disk.0.place().join("mount")).unwrap();
+        let disk = FlakyDisk(Mounted::tmpfs(40 * 1024)?);
+        fs::create_dir(disk.0.mount_point().join("mount")).unwrap();
         let mounted = disk.run(
             "truncate -s 32m image && mkfs.ext4 -q -m 0 -b 4096 -E lazy_itable_init=0 image && \
              fallocate -l 32m image && mount -o loop image mount",
@@ -31,24 +31,29 @@ impl FlakyDisk {
 
     fn run(&self, script: &str) -> bool {
         let mut command = Command::new("sh");
-        command.args(["-c", script]).current_dir(self.0.place());
+        command
+            .args(["-c", script])
+            .current_dir(self.0.mount_point());
         command.status().is_ok_and(|status| status.success())
     }
 
     fn data(&self) -> PathBuf {
-        self.0.place().join("mount/data")
+        self.0.mount_point().join("mount/data")
     }
 
     /// Finds the free blocks by filling them with a pattern.
     fn fail_new_blocks(&self) {
-        let (pattern, path) = ([0xa5; BLOCK_BYTES], self.0.place().join("mount/pattern"));
+        let (pattern, path) = (
+            [0xa5; BLOCK_BYTES],
+            self.0.mount_point().join("mount/pattern"),
+        );
         let mut file = File::create(&path).unwrap();
         while file.write_all(&pattern).is_ok() {}
         file.sync_all().unwrap();
         drop(file);
         fs::remove_file(path).unwrap();
         assert!(self.run("sync -f mount"));
-        let image = fs::read(self.0.place().join("image")).unwrap();
+        let image = fs::read(self.0.mount_point().join("image")).unwrap();
         let is_free: Vec<bool> = image
             .chunks(BLOCK_BYTES)
             .map(|block| block == pattern)
@@ -86,7 +91,7 @@ fn survives_a_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     };
     let args = [&super::ARGS[..], &["--log-backend", backend]].concat();
     let mut node = Node::start(&disk.data(), &args);
-    assert_eq!(node.connect().ask("SET before 1"), ok());
+    assert_eq!(node.connect().run("SET before 1"), ok());
     disk.fail_new_blocks();
     fail(&mut node);
     node.kill();
@@ -95,14 +100,14 @@ fn survives_a_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     let mut node = Node::start(&disk.data(), &args);
     let mut connection = node.connect();
     for number in 1..=5 {
-        assert_eq!(connection.ask("INCR after"), Value::Int(number));
+        assert_eq!(connection.run("INCR after"), Value::Int(number));
     }
     node.stop();
     disk.remount();
     let mut node = Node::start(&disk.data(), &args);
     let mut connection = node.connect();
-    assert_eq!(connection.ask("GET before"), bulk("1"));
-    assert_eq!(connection.ask("GET after"), bulk("5"));
+    assert_eq!(connection.run("GET before"), bulk("1"));
+    assert_eq!(connection.run("GET after"), bulk("5"));
     node.stop();
 }
 
@@ -110,8 +115,8 @@ fn survives_a_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
 fn fail_a_sync(node: &mut Node) {
     let mut connection = node.connect();
     let large = "x".repeat(1_500_000);
-    connection.ask(&format!("WITH DURABILITY low SET large {large}"));
-    assert_ne!(connection.ask("SET synced 1"), ok());
+    connection.run(&format!("WITH DURABILITY low SET large {large}"));
+    assert_ne!(connection.run("SET synced 1"), ok());
 }
 
 #[test]
@@ -127,6 +132,6 @@ fn the_fjall_log_recovers_from_the_disk_after_a_failed_sync() {
 #[test]
 fn a_failed_checkpoint_leaves_a_directory_that_survives_a_reboot() {
     survives_a_reboot("segment", |node| {
-        assert_ne!(node.connect().ask("SAVE"), ok());
+        assert_ne!(node.connect().run("SAVE"), ok());
     });
 }

@@ -1,11 +1,11 @@
 //! Splits whose new group does not start, and nodes that have left in a split.
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect,
-    expect_exit, lose, restore, split_line, split_off, status,
+    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, destroy, expect,
+    expect_exit, restore, split_command, split_off, status,
 };
 use crate::http::{Client, Events};
-use crate::kit::{Cluster, Connection, command, eventually, free_port, ok, program, shown};
+use crate::kit::{Cluster, Connection, command, eventually, format_reply, free_port, ok, program};
 
 const NO_SPLIT: &str = "-ERR no split is waiting";
 const ABORTED: &str = "-ERR the split was aborted before the new group started";
@@ -19,24 +19,24 @@ fn add_doomed_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
 
 /// Sends `RAFT SPLIT` through node `via`, and waits for the crash of the last learner. Returns the connection that awaits
 /// the reply.
-fn begin_split(
+fn start_split(
     cluster: &mut Cluster,
     via: usize,
     nodes: std::ops::Range<usize>,
     slot: u16,
 ) -> Connection {
-    let line = split_line(cluster, nodes.clone(), &format!("SLOT {slot} FORCE"));
-    let mut asking = cluster.connect(via);
-    asking
+    let line = split_command(cluster, nodes.clone(), &format!("SLOT {slot} FORCE"));
+    let mut admin = cluster.connect(via);
+    admin
         .send(&command(&line.split(' ').collect::<Vec<_>>()))
         .unwrap();
-    cluster.expect_end(nodes.end - 1, "");
-    asking
+    cluster.expect_failure(nodes.end - 1, "");
+    admin
 }
 
 /// The events without a key in a feed, with their indexes, up to a change of the key `last`.
 fn keyless_events(client: &Client) -> Vec<(u64, String)> {
-    let (mut events, mut found) = (Events::of(client, "/v1/changes?from=1"), Vec::new());
+    let (mut events, mut found) = (Events::open(client, "/v1/changes?from=1"), Vec::new());
     loop {
         let (_, index, data) = events.next();
         for change in data["changes"].as_array().unwrap() {
@@ -50,9 +50,9 @@ fn keyless_events(client: &Client) -> Vec<(u64, String)> {
 }
 
 #[test]
-fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
-    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[3, 2, 1, 1]);
-    let http = Client::beside(&cluster.entrance(0), free_port());
+fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[3, 2, 1, 1]);
+    let http = Client::in_namespace_of(&cluster.endpoint(0), free_port());
     let (peers, port) = (cluster.peers(2), http.port.to_string());
     let with_feed = [
         "--cluster-peers",
@@ -75,12 +75,12 @@ fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
     // Node 2 forks, and has no quorum without node 3.
     add_learners(&mut cluster, 2..3);
     add_doomed_learner(&mut cluster, 3, "fork");
-    let mut asking = begin_split(&mut cluster, follower, 2..4, 8192);
+    let mut admin = start_split(&mut cluster, follower, 2..4, 8192);
     eventually("a fork", || {
         cluster.info(2, "cluster", "cluster_group") == "8192"
             && cluster.info(follower, "cluster", "cluster_split_undecided") == "1"
     });
-    let removal = shown(&client.ask(&format!("RAFT REMOVEPEER {}", cluster.address(3))));
+    let removal = format_reply(&client.run(&format!("RAFT REMOVEPEER {}", cluster.address(3))));
     assert!(
         removal.contains("is leaving for group 8192") && removal.contains("RAFT SPLIT ABORT"),
         "{removal}"
@@ -99,13 +99,13 @@ fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
             ("RAFT SPLIT ABORT", NO_SPLIT),
         ],
     );
-    assert!(shown(&asking.reply().unwrap()).starts_with(ABORTED));
+    assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED));
     await_reply(&cluster, follower, "MGET a b", "[1 2]");
     expect(&mut client, &[("MSET a 3 last 3", "OK")]);
-    let stops = "the split that named this node for group 8192 was aborted";
-    cluster.expect_end(2, stops);
+    let exit_message = "the split that named this node for group 8192 was aborted";
+    cluster.expect_failure(2, exit_message);
     cluster.start(2, &[]);
-    cluster.expect_end(2, stops);
+    cluster.expect_failure(2, exit_message);
 
     let events = keyless_events(&http);
     let names: Vec<&str> = events.iter().map(|(_, name)| &name[..]).collect();
@@ -117,7 +117,7 @@ fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
         cluster.start(1, &[]);
         for node in 0..2 {
             await_reply(&cluster, node, "MGET a b", "[3 2]");
-            assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+            assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
         }
         assert_eq!(keyless_events(&http), events);
     }
@@ -129,7 +129,7 @@ fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
     restore(&cluster, 3, folder.path(), &[]);
     cluster.start(3, &[]);
     await_reply(&cluster, 3, "MGET a b", "[3 2]");
-    lose(&mut cluster, &[3]);
+    destroy(&mut cluster, &[3]);
 
     split_off(&mut cluster, 2..4, 8192);
     for node in 0..4 {
@@ -142,17 +142,17 @@ fn an_aborted_first_split_leaves_one_whole_group_and_can_be_repeated() {
 
 #[test]
 fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[2, 1, 1]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2, 1, 1]);
+    cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
     expect(&mut cluster.connect(1), &[("SET c 1", "OK")]);
     add_doomed_learner(&mut cluster, 2, "fork");
-    let mut asking = begin_split(&mut cluster, 0, 2..3, 4096);
+    let mut admin = start_split(&mut cluster, 0, 2..3, 4096);
     expect(
         &mut cluster.connect(1),
         &[("INCR a", ":1"), ("INCR b", ":1")],
     );
-    assert!(shown(&asking.reply().unwrap()).starts_with(ABORTED));
+    assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED));
     await_log(
         &cluster,
         0,
@@ -165,18 +165,18 @@ fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
     );
     await_groups(&cluster, 2);
     await_healthy(&cluster, 1);
-    assert_eq!(cluster.ask(0, "SAVE"), Some(ok()));
+    assert_eq!(cluster.try_run(0, "SAVE"), Some(ok()));
 }
 
 #[test]
 fn a_split_that_is_decided_cannot_be_aborted() {
-    let mut cluster = Cluster::together(2, 1, &[]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    cluster.bootstrap(1);
     expect(&mut cluster.connect(0), &[("SET a 1", "OK")]);
     add_doomed_learner(&mut cluster, 1, "slots-given");
-    let _asking = begin_split(&mut cluster, 0, 1..2, 8192);
+    let _asking = start_split(&mut cluster, 0, 1..2, 8192);
     // Which one depends on whether the learner has been removed yet.
-    let refusal = shown(&cluster.ask(0, "RAFT SPLIT ABORT").unwrap());
+    let refusal = format_reply(&cluster.try_run(0, "RAFT SPLIT ABORT").unwrap());
     assert!(
         refusal.starts_with(NO_SPLIT) || refusal.contains("has its slots"),
         "{refusal}"
@@ -190,17 +190,17 @@ fn a_split_that_is_decided_cannot_be_aborted() {
 
 #[test]
 fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
-    let mut cluster = Cluster::together(3, 1, &[]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    cluster.bootstrap(1);
     split_off(&mut cluster, 1..3, 8192);
     let (parent, address) = (cluster.address(0), cluster.address(2));
-    let old_line = ["--join", &parent, "--join-as", "learner"];
+    let old_args = ["--join", &parent, "--join-as", "learner"];
     await_reply(&cluster, 1, &format!("RAFT REMOVEPEER {address}"), "OK");
     eventually("the old group has heard of it", || {
-        !shown(&cluster.ask(0, "CLUSTER NODES").unwrap()).contains(&address)
+        !format_reply(&cluster.try_run(0, "CLUSTER NODES").unwrap()).contains(&address)
     });
     cluster.kill(2);
-    cluster.start(2, &old_line);
+    cluster.start(2, &old_args);
     await_log(&cluster, 2, "add it again with RAFT ADDPEER");
     assert_eq!(cluster.field(0, "raft_learners"), "");
     let refusal = format!("-ERR {address} has the data of group 8192");
@@ -209,8 +209,8 @@ fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
         &[(&format!("RAFT ADDPEER {address}"), &refusal)],
     );
 
-    lose(&mut cluster, &[2]);
-    cluster.start(2, &old_line);
+    destroy(&mut cluster, &[2]);
+    cluster.start(2, &old_args);
     await_log(&cluster, 2, "has left for group 8192 in a split");
     assert_eq!(cluster.field(0, "raft_learners"), "");
     expect(

@@ -3,26 +3,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::limits::VERSIONS_ASKED_MS;
+use quorate::limits::VERSION_POLL_MS;
 use quorate::log::meta::Meta;
 
-use super::{await_groups, begin_groups, expect, nodes_of, split_line, split_off};
-use crate::kit::{Cluster, command, eventually, ok, shown};
+use super::{await_groups, bootstrap_groups, expect, nodes_of, split_command, split_off};
+use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
 #[test]
 fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
     // One key in each group.
     const KEYS: [&str; 3] = ["b", "c", "a"];
-    let mut cluster = Cluster::together(9, 1, &[]);
+    let mut cluster = Cluster::on_loopback(9, 1, &[]);
     let zone_of = |node: usize| format!("zone{}", node / 3);
-    begin_groups(&mut cluster, 3, zone_of);
+    bootstrap_groups(&mut cluster, 3, zone_of);
     let groups = [0, 5461, 10922].map(|slot| nodes_of(&cluster, slot));
     for (nodes, key) in groups.iter().zip(KEYS) {
         let zones: BTreeSet<String> = nodes.iter().map(|node| zone_of(*node)).collect();
         assert_eq!((nodes.len(), zones.len()), (3, 3), "{groups:?}");
-        assert_eq!(cluster.ask(8, &format!("SET {key} 1")), Some(ok()));
+        assert_eq!(cluster.try_run(8, &format!("SET {key} 1")), Some(ok()));
         assert_eq!(
-            shown(&cluster.ask(nodes[0], "KEYS *").unwrap()),
+            format_reply(&cluster.try_run(nodes[0], "KEYS *").unwrap()),
             format!("[{key}]")
         );
     }
@@ -31,7 +31,7 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
     groups[0][1..].iter().for_each(|node| cluster.kill(*node));
     let [mut waiting, mut changing, mut serving] = [(); 3].map(|()| cluster.connect(groups[1][0]));
     eventually("a failed state", || {
-        shown(&serving.ask("CLUSTER INFO")).contains("cluster_slots_fail:5461")
+        format_reply(&serving.run("CLUSTER INFO")).contains("cluster_slots_fail:5461")
     });
     waiting.send(&command(&["INCR", "b"])).unwrap();
     changing
@@ -41,7 +41,7 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
     expect(&mut cluster.connect(groups[0][0]), &[("INCR a", ":3")]);
     for connection in [&mut waiting, &mut changing] {
         assert_eq!(
-            shown(&connection.reply().unwrap()),
+            format_reply(&connection.reply().unwrap()),
             "-CLUSTERDOWN no leader is known for slots 0-5460"
         );
     }
@@ -66,14 +66,14 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
         .for_each(|node| start(&mut cluster, *node));
     groups[2].iter().for_each(|node| cluster.kill(*node));
     eventually("a change of the catalog", || {
-        serving.ask("ACL SETUSER missed") == ok()
+        serving.run("ACL SETUSER missed") == ok()
     });
     cluster.wipe(groups[2][0]);
     groups[2].iter().for_each(|node| start(&mut cluster, *node));
     await_groups(&cluster, 3);
     assert_eq!(nodes_of(&cluster, 10922), groups[2]);
     eventually("the user", || {
-        shown(&cluster.ask(groups[2][0], "ACL USERS").unwrap()) == "[default missed]"
+        format_reply(&cluster.try_run(groups[2][0], "ACL USERS").unwrap()) == "[default missed]"
     });
     expect(
         &mut cluster.connect(groups[2][0]),
@@ -83,12 +83,12 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
 
 #[test]
 fn a_group_is_recovered_without_the_others_noticing() {
-    let mut cluster = Cluster::together(4, 1, &[]);
-    begin_groups(&mut cluster, 2, |_| "one".into());
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let (first, second) = (nodes_of(&cluster, 0)[0], nodes_of(&cluster, 8192));
     expect(&mut cluster.connect(first), &[("SET a 1", "OK")]);
     second.iter().for_each(|node| cluster.kill(*node));
-    let ended = cluster.run_to_end(second[0], &["--cluster-recover", "--yes"]);
+    let ended = cluster.run_to_exit(second[0], &["--cluster-recover", "--yes"]);
     assert!(ended.status.success(), "{}", ended.output);
     cluster.start(second[0], &[]);
     await_groups(&cluster, 2);
@@ -100,15 +100,15 @@ fn a_group_is_recovered_without_the_others_noticing() {
 #[test]
 fn no_group_raises_its_version_before_all_are_upgraded() {
     let old = Some(("QUORATE_SPEAKS", "2"));
-    let mut cluster = Cluster::together(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
     cluster.start_with(0, &[], old);
     let first = cluster.address(0);
     for node in 1..4 {
         cluster.start_with(node, &["--join", &first, "--join-as", "learner"], old);
     }
     let mut connection = cluster.connect(0);
-    let split = split_line(&cluster, 1..4, "SLOT 8192");
-    eventually("the split", || connection.ask(&split) == ok());
+    let split = split_command(&cluster, 1..4, "SLOT 8192");
+    eventually("the split", || connection.run(&split) == ok());
     await_groups(&cluster, 2);
     let upgrade = |cluster: &mut Cluster, node| {
         cluster.stop(node);
@@ -119,10 +119,10 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
         |cluster: &Cluster| [0, 1, 2, 3].map(|node| cluster.number(node, "raft_cluster_version"));
 
     (0..3).for_each(|node| upgrade(&mut cluster, node));
-    std::thread::sleep(Duration::from_millis(2 * VERSIONS_ASKED_MS));
+    std::thread::sleep(Duration::from_millis(2 * VERSION_POLL_MS));
     assert_eq!(versions(&cluster), [2; 4]);
     eventually("the old node reaches the upgraded group", || {
-        cluster.ask(3, "SET b 1") == Some(ok())
+        cluster.try_run(3, "SET b 1") == Some(ok())
     });
 
     upgrade(&mut cluster, 3);
@@ -130,7 +130,7 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
         versions(&cluster)[0] == 3
     });
     eventually("a new setting", || {
-        cluster.ask(0, "CONFIG SET min-durability all") == Some(ok())
+        cluster.try_run(0, "CONFIG SET min-durability all") == Some(ok())
     });
     eventually("the other group has both", || {
         versions(&cluster) == [3; 4] && cluster.info(3, "server", "durability") == "all"
@@ -139,8 +139,8 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
 
 #[test]
 fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
-    let mut cluster = Cluster::together(4, 1, &[]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    cluster.bootstrap(3);
     let id_of = |cluster: &Cluster, node| cluster.field(node, "raft_cluster_id");
     let is_known = |id: &String| id.bytes().any(|digit| digit != b'0');
     let await_id = |cluster: &Cluster| {
@@ -169,5 +169,5 @@ fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     erase_id(&mut cluster, 3);
     assert_ne!(await_id(&cluster), first);
     split_off(&mut cluster, 3..4, 8192);
-    assert_eq!(cluster.ask(0, "SET a 1"), Some(ok()));
+    assert_eq!(cluster.try_run(0, "SET a 1"), Some(ok()));
 }

@@ -1,12 +1,12 @@
 //! What clients of a partitioned cluster see, through a node of either group.
 
-use super::{HIGH, LOW, begin_groups, expect, nodes_of};
-use crate::kit::{Cluster, Connection, Value, eventually, ok, shown};
+use super::{HIGH, LOW, bootstrap_groups, expect, nodes_of};
+use crate::kit::{Cluster, Connection, Value, eventually, format_reply, ok};
 
 /// Two groups of two nodes, and a connection to a follower of each.
 fn two_groups() -> (Cluster, [usize; 2]) {
-    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[1, 4, 2, 3]);
-    begin_groups(&mut cluster, 2, |_| "one".into());
+    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 4, 2, 3]);
+    bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let follower = |slot| {
         let mut nodes = nodes_of(&cluster, slot).into_iter();
         nodes
@@ -18,7 +18,7 @@ fn two_groups() -> (Cluster, [usize; 2]) {
 }
 
 fn call(connection: &mut Connection, words: &[&str]) -> String {
-    shown(&connection.call(words).unwrap())
+    format_reply(&connection.call(words).unwrap())
 }
 
 #[test]
@@ -95,12 +95,12 @@ fn any_node_runs_commands_on_one_slot() {
     );
     let large = "x".repeat(20 << 20);
     assert_eq!(call(&mut connection, &["SET", "a", &large]), "OK");
-    assert!(connection.ask("GET a").text() == large);
+    assert!(connection.run("GET a").text() == large);
     expect(
         &mut connection,
         &[("HELLO 3", "["), ("HSET {a}h f v", ":1")],
     );
-    assert!(matches!(connection.ask("HGETALL {a}h"), Value::Map(_)));
+    assert!(matches!(connection.run("HGETALL {a}h"), Value::Map(_)));
 
     let leader = cluster.field(followers[1], "raft_leader_address");
     let moved = format!("-MOVED 15495 {leader}");
@@ -111,7 +111,9 @@ fn any_node_runs_commands_on_one_slot() {
             ("CONFIG SET follower-mode redirect", "OK"),
         ],
     );
-    eventually("a redirect", || shown(&connection.ask("STRLEN a")) == moved);
+    eventually("a redirect", || {
+        format_reply(&connection.run("STRLEN a")) == moved
+    });
     expect(
         &mut connection,
         &[
@@ -121,14 +123,15 @@ fn any_node_runs_commands_on_one_slot() {
             ("EXEC", "-EXECABORT"),
         ],
     );
-    let slots = |node| cluster.ask(node, "CLUSTER SLOTS").unwrap();
+    let slots = |node| cluster.try_run(node, "CLUSTER SLOTS").unwrap();
     eventually("all agree on the slots", || {
         (1..4).all(|node| slots(node) == slots(0))
     });
     assert!(
-        shown(&slots(0)).starts_with("[[:0 :8191 ") && shown(&slots(0)).contains("[:8192 :16383 ")
+        format_reply(&slots(0)).starts_with("[[:0 :8191 ")
+            && format_reply(&slots(0)).contains("[:8192 :16383 ")
     );
-    let groups = shown(&connection.ask("RAFT GROUPS"));
+    let groups = format_reply(&connection.run("RAFT GROUPS"));
     assert!(
         groups.contains(&format!(
             "id :8192 slots [:8192 :16383] state ok leader {leader}"
@@ -138,24 +141,24 @@ fn any_node_runs_commands_on_one_slot() {
 }
 
 #[test]
-fn the_catalog_and_channels_are_one_in_all_groups() {
+fn all_groups_share_the_catalog_and_channels() {
     const LIBRARY: &str = "#!lua name=lib\nredis.register_function('get', function(keys) return redis.call('GET', keys[1]) end)";
     let (cluster, followers) = two_groups();
-    for (turn, node) in followers.into_iter().enumerate() {
-        let (mut own, mut other) = (cluster.connect(node), cluster.connect(followers[1 - turn]));
-        expect(&mut own, &[("SET a high", "OK"), ("SET b low", "OK")]);
+    for (round, node) in followers.into_iter().enumerate() {
+        let (mut local, mut other) = (cluster.connect(node), cluster.connect(followers[1 - round]));
+        expect(&mut local, &[("SET a high", "OK"), ("SET b low", "OK")]);
         // Cluster clients send it to every group.
-        for connection in [&mut own, &mut other] {
+        for connection in [&mut local, &mut other] {
             assert_eq!(call(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
             expect(
                 connection,
                 &[("FCALL get 1 a", "high"), ("FCALL get 1 b", "low")],
             );
         }
-        let changed = call(&mut own, &["FUNCTION", "LOAD", &format!("{LIBRARY} ")]);
+        let changed = call(&mut local, &["FUNCTION", "LOAD", &format!("{LIBRARY} ")]);
         assert!(changed.contains("already exists"), "{changed}");
         expect(
-            &mut own,
+            &mut local,
             &[
                 ("FUNCTION DELETE lib", "OK"),
                 ("FCALL get 1 a", "-ERR Function not"),
@@ -163,7 +166,7 @@ fn the_catalog_and_channels_are_one_in_all_groups() {
             ],
         );
 
-        let sha = call(&mut own, &["SCRIPT", "LOAD", "return(KEYS[1])"]);
+        let sha = call(&mut local, &["SCRIPT", "LOAD", "return(KEYS[1])"]);
         let (on_a, on_b) = (
             format!("EVALSHA {sha} 1 a"),
             format!("EVALSHA_RO {sha} 1 b"),
@@ -171,23 +174,24 @@ fn the_catalog_and_channels_are_one_in_all_groups() {
         expect(&mut other, &[(&on_a, "a"), (&on_b, "b")]);
         // A script that `EVAL` has brought is found through the same node in any group.
         for (first, second) in [("a", "b"), ("b", "a")] {
-            expect(&mut own, &[("SCRIPT FLUSH", "OK")]);
+            expect(&mut local, &[("SCRIPT FLUSH", "OK")]);
             expect(&mut other, &[(&on_a, "-NOSCRIPT"), (&on_b, "-NOSCRIPT")]);
             let lines = [
                 format!("EVAL return(KEYS[1]) 1 {first}"),
                 format!("EVALSHA {sha} 1 {second}"),
             ];
             assert_eq!(
-                own.pipeline(&lines)
+                local
+                    .pipeline(&lines)
                     .unwrap()
                     .iter()
-                    .map(shown)
+                    .map(format_reply)
                     .collect::<Vec<_>>(),
                 [first, second]
             );
         }
 
-        let (user, samples) = (format!("user{turn}"), (7 + turn).to_string());
+        let (user, samples) = (format!("user{round}"), (7 + round).to_string());
         let lines = [
             format!("CONFIG SET maxmemory-samples {samples}"),
             format!("ACL SETUSER {user} on >secret ~a +@all"),
@@ -195,21 +199,29 @@ fn the_catalog_and_channels_are_one_in_all_groups() {
             "GET a".into(),
             "GET b".into(),
         ];
-        let replies: Vec<String> = own.pipeline(&lines).unwrap().iter().map(shown).collect();
+        let replies: Vec<String> = local
+            .pipeline(&lines)
+            .unwrap()
+            .iter()
+            .map(format_reply)
+            .collect();
         assert_eq!(replies[..4], ["OK", "OK", "OK", "high"]);
         assert!(replies[4].starts_with("-NOPERM"), "{replies:?}");
         let denied = call(
-            &mut own,
+            &mut local,
             &["EVAL", "return redis.call('GET', '{a}x')", "1", "a"],
         );
         assert!(denied.contains("permissions"), "{denied}");
         for node in 0..4 {
             eventually("the setting", || {
-                shown(&cluster.ask(node, "CONFIG GET maxmemory-samples").unwrap())
-                    == format!("[maxmemory-samples {samples}]")
+                format_reply(
+                    &cluster
+                        .try_run(node, "CONFIG GET maxmemory-samples")
+                        .unwrap(),
+                ) == format!("[maxmemory-samples {samples}]")
             });
             eventually("the user", || {
-                shown(&cluster.ask(node, "ACL USERS").unwrap()).contains(&user)
+                format_reply(&cluster.try_run(node, "ACL USERS").unwrap()).contains(&user)
             });
         }
     }
@@ -246,9 +258,9 @@ fn the_catalog_and_channels_are_one_in_all_groups() {
         }
         expected.sort_unstable();
         for listener in &mut listeners {
-            let mut heard = [(); 3].map(|()| listener.reply().unwrap().elements()[2].text());
-            heard.sort_unstable();
-            assert_eq!(heard[..], expected);
+            let mut received = [(); 3].map(|()| listener.reply().unwrap().elements()[2].text());
+            received.sort_unstable();
+            assert_eq!(received[..], expected);
         }
     }
     assert!(listeners.iter().all(Connection::is_quiet));

@@ -5,18 +5,20 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect,
-    expect_exit, lose, recover, restore, split_line, split_off, status,
+    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, destroy, expect,
+    expect_exit, recover, restore, split_command, split_off, status,
 };
-use crate::kit::{Certificates, Cluster, PATIENCE, bulk, eventually, integer, ok, program, shown};
+use crate::kit::{
+    Certificates, Cluster, TEST_TIMEOUT, bulk, eventually, format_reply, integer, ok, program,
+};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 const SUPERSEDED: &str = "without this node, which has the data of epoch";
 
 /// Kills a node once a restart would find all that was written so far, and the groups that it knows.
-fn leave_behind(cluster: &mut Cluster, node: usize) {
-    assert_eq!(cluster.ask(node, "SET b 1"), Some(ok()));
-    assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
+    assert_eq!(cluster.try_run(node, "SET b 1"), Some(ok()));
+    assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
     cluster.stop(node);
     await_reply(cluster, 0, "GET b", "1");
 }
@@ -24,7 +26,7 @@ fn leave_behind(cluster: &mut Cluster, node: usize) {
 /// Waits until `node` has given up on another group, and so claims its addresses.
 fn await_failure(cluster: &Cluster, node: usize) {
     eventually("a failed group", || {
-        shown(&cluster.ask(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
+        format_reply(&cluster.try_run(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
     });
 }
 
@@ -69,18 +71,18 @@ fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
 
 /// Group 0 is nodes 0 to 2, group 8192 node 3, and group 4096 node 4. Node 2 is stopped, and has missed the last split.
 fn with_a_missed_split() -> Cluster {
-    miss_a_split(Cluster::together(5, 1, &[]))
+    miss_a_split(Cluster::on_loopback(5, 1, &[]))
 }
 
 fn miss_a_split(cluster: Cluster) -> Cluster {
     let mut cluster = cluster.with_cores(&[1, 1, 3, 1, 2]);
-    cluster.begin(3);
+    cluster.bootstrap(3);
     split_off(&mut cluster, 3..4, 8192);
     expect(
         &mut cluster.connect(2),
         &[("SET c old", "OK"), ("ACL SETUSER old", "OK")],
     );
-    leave_behind(&mut cluster, 2);
+    checkpoint_and_stop(&mut cluster, 2);
     split_off(&mut cluster, 4..5, 4096);
     expect(&mut cluster.connect(1), &[("SET c new", "OK")]);
     change_catalog(&cluster, 1);
@@ -90,12 +92,12 @@ fn miss_a_split(cluster: Cluster) -> Cluster {
 
 #[test]
 fn a_leader_that_crashes_right_after_a_split_knows_the_new_group_without_a_quorum() {
-    let mut cluster = Cluster::together(4, 1, &[]);
-    cluster.begin(2);
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    cluster.bootstrap(2);
     add_learners(&mut cluster, 2..4);
     let leader = cluster.leader();
     for (node, options) in [(2, "SLOT 8192 FORCE"), (3, "SLOT 4096 FORCE")] {
-        let line = split_line(&cluster, node..node + 1, options);
+        let line = split_command(&cluster, node..node + 1, options);
         await_reply(&cluster, leader, &line, "OK");
     }
     for node in [leader, 1 - leader, 2, 3] {
@@ -107,16 +109,16 @@ fn a_leader_that_crashes_right_after_a_split_knows_the_new_group_without_a_quoru
 }
 
 #[test]
-fn a_survivor_learns_what_it_has_missed_and_its_old_group_is_fenced() {
+fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
     let mut cluster = with_a_missed_split();
     (0..2).for_each(|node| cluster.kill(node));
-    let led = format!(
+    let leader_line = format!(
         "Group 4096 has slots 4096-8191, and is led by {}.",
         cluster.address(4)
     );
     let dry_run = [
         "It will be group 0, with slots 0-4095.",
-        &led,
+        &leader_line,
         "Group 8192 has slots 8192-16383, and is led by",
         "Users, functions and settings will be the newest of any group",
         "Nothing was changed.",
@@ -155,7 +157,7 @@ fn a_survivor_learns_what_it_has_missed_and_its_old_group_is_fenced() {
     (3..5).for_each(|node| cluster.resume(node));
     for _ in 0..2 {
         (0..2).for_each(|node| cluster.start(node, &[]));
-        (0..2).for_each(|node| cluster.expect_end(node, SUPERSEDED));
+        (0..2).for_each(|node| cluster.expect_failure(node, SUPERSEDED));
     }
     cluster.wipe(0);
     join(&mut cluster, 0, 2);
@@ -167,9 +169,9 @@ fn a_survivor_learns_what_it_has_missed_and_its_old_group_is_fenced() {
 
 #[test]
 #[ignore = "takes long"]
-fn an_old_survivor_does_not_replace_a_recovered_group_that_lacks_a_quorum() {
+fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
     let mut cluster = with_a_missed_split();
-    lose(&mut cluster, &[0]);
+    destroy(&mut cluster, &[0]);
     cluster.kill(1);
     expect_exit(&recover(&mut cluster, 2, "--yes"), 0, &[]);
     cluster.start(2, &[]);
@@ -186,9 +188,9 @@ fn an_old_survivor_does_not_replace_a_recovered_group_that_lacks_a_quorum() {
 }
 
 #[test]
-fn a_group_that_was_recovered_alone_cedes_slots_and_imposes_its_catalog() {
+fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
     let mut cluster = with_a_missed_split();
-    lose(&mut cluster, &[0, 1]);
+    destroy(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
     let refusal = [
         "no leader of it answers",
@@ -196,14 +198,14 @@ fn a_group_that_was_recovered_alone_cedes_slots_and_imposes_its_catalog() {
         "Nothing was changed.",
     ];
     expect_exit(&recover(&mut cluster, 2, "--yes"), 1, &refusal);
-    let shown = [
+    let expected = [
         "with slots 0-8191",
         "settings will be this node's, in all groups",
     ];
     expect_exit(
         &recover(&mut cluster, 2, "--yes --assume-down 8192"),
         0,
-        &shown,
+        &expected,
     );
     cluster.start(2, &[]);
     expect(
@@ -232,8 +234,8 @@ fn a_group_that_was_recovered_alone_cedes_slots_and_imposes_its_catalog() {
 fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     let mut cluster = with_a_missed_split();
     // The checkpoint persists its map of the groups.
-    assert_eq!(cluster.ask(3, "SAVE"), Some(ok()));
-    lose(&mut cluster, &[0, 1]);
+    assert_eq!(cluster.try_run(3, "SAVE"), Some(ok()));
+    destroy(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
     expect_exit(
         &recover(&mut cluster, 2, "--yes --assume-down 8192"),
@@ -244,8 +246,8 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     cluster.start(0, &["--join", &cluster.address(2), "--join-as", "learner"]);
     await_reply(&cluster, 0, "GET b", "1");
     // Either would take the key `c` from its owner.
-    let splits =
-        ["SLOT 4096 FORCE", "SLOT 6000 FORCE"].map(|options| split_line(&cluster, 0..1, options));
+    let splits = ["SLOT 4096 FORCE", "SLOT 6000 FORCE"]
+        .map(|options| split_command(&cluster, 0..1, options));
     for line in &splits {
         expect(
             &mut cluster.connect(2),
@@ -260,7 +262,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     await_reply(
         &cluster,
         0,
-        &split_line(&cluster, 0..1, "SLOT 3000 FORCE"),
+        &split_command(&cluster, 0..1, "SLOT 3000 FORCE"),
         "OK",
     );
     await_groups(&cluster, 4);
@@ -269,17 +271,17 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
 
 #[test]
 fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slots_back() {
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[1, 3, 1]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     eventually("the learner knows the cluster's id", || {
         cluster.field(1, "raft_cluster_id") == cluster.field(0, "raft_cluster_id")
     });
     expect(&mut cluster.connect(1), &[("SET a old", "OK")]);
-    leave_behind(&mut cluster, 1);
+    checkpoint_and_stop(&mut cluster, 1);
     split_off(&mut cluster, 2..3, 8192);
     expect(&mut cluster.connect(0), &[("SET a new", "OK")]);
-    lose(&mut cluster, &[0]);
+    destroy(&mut cluster, &[0]);
     cluster.stop(2);
     expect_exit(
         &recover(&mut cluster, 1, "--yes --assume-down 8192"),
@@ -291,9 +293,9 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
     await_reply(&cluster, 0, "GET a", "old");
     // From the log, and then from a checkpoint.
     for _ in 0..2 {
-        let split = split_line(&cluster, 0..1, "SLOT 8192");
+        let split = split_command(&cluster, 0..1, "SLOT 8192");
         await_reply(&cluster, 0, &split, "-ERR group 8192 has been missing");
-        assert_eq!(cluster.ask(1, "SAVE"), Some(ok()));
+        assert_eq!(cluster.try_run(1, "SAVE"), Some(ok()));
         cluster.kill(1);
         cluster.start(1, &[]);
     }
@@ -301,29 +303,34 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
     cluster.start(2, &[]);
     await_log(&cluster, 1, "group 8192 has the slots from 8192 on");
     await_reply(&cluster, 0, "GET a", "new");
-    await_reply(&cluster, 1, &split_line(&cluster, 0..1, "SLOT 3000"), "OK");
+    await_reply(
+        &cluster,
+        1,
+        &split_command(&cluster, 0..1, "SLOT 3000"),
+        "OK",
+    );
     await_groups(&cluster, 3);
     expect(&mut cluster.connect(2), &[("INCR b", ":2")]);
 }
 
 #[test]
-fn status_names_a_group_whose_catalog_differs_until_it_has_caught_up() {
-    let Some(mut cluster) = Cluster::apart(3, 1, &["--protected-mode", "no"]) else {
+fn status_reports_a_differing_catalog_until_the_group_catches_up() {
+    let Some(mut cluster) = Cluster::with_network(3, 1, &["--protected-mode", "no"]) else {
         return;
     };
-    cluster.begin(1);
+    cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
     // The third host runs no node, and reaches both groups.
     let status = || {
         let mut command = Command::new(program());
-        cluster.beside(2, command.args(["status", &cluster.address(0)]));
-        let ended = command.output().unwrap();
+        cluster.set_namespace(2, command.args(["status", &cluster.address(0)]));
+        let finished = command.output().unwrap();
         (
-            ended.status.code(),
-            String::from_utf8(ended.stdout).unwrap(),
+            finished.status.code(),
+            String::from_utf8(finished.stdout).unwrap(),
         )
     };
-    cluster.network().cut(0, 1);
+    cluster.network().partition(0, 1);
     expect(&mut cluster.connect(0), &[("ACL SETUSER new", "OK")]);
     await_failure(&cluster, 0);
     let (code, output) = status();
@@ -345,27 +352,27 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
     let tls = certificates.arguments(0);
     let mut args = vec!["--tls-cluster", "yes"];
     args.extend(tls.iter().map(String::as_str));
-    let mut cluster = Cluster::together(4, 1, &args);
+    let mut cluster = Cluster::on_loopback(4, 1, &args);
     let peers = cluster.peers(3);
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
     }
     cluster.wait_for_all(3);
     add_learners(&mut cluster, 3..4);
-    leave_behind(&mut cluster, 1);
+    checkpoint_and_stop(&mut cluster, 1);
     await_reply(
         &cluster,
         0,
-        &split_line(&cluster, 3..4, "SLOT 8192 FORCE"),
+        &split_command(&cluster, 3..4, "SLOT 8192 FORCE"),
         "OK",
     );
     expect(&mut cluster.connect(0), &[("SET a new", "OK")]);
-    lose(&mut cluster, &[0]);
-    let shown = ["a witness, is reachable", "group 0, with slots 0-8191"];
-    expect_exit(&recover(&mut cluster, 1, "--yes"), 0, &shown);
+    destroy(&mut cluster, &[0]);
+    let expected = ["a witness, is reachable", "group 0, with slots 0-8191"];
+    expect_exit(&recover(&mut cluster, 1, "--yes"), 0, &expected);
     cluster.start(1, &[]);
     expect(&mut cluster.connect(1), &[("GET a", "new")]);
-    cluster.expect_end(2, SUPERSEDED);
+    cluster.expect_failure(2, SUPERSEDED);
     cluster.wipe(2);
     join(&mut cluster, 0, 1);
     cluster.start(2, &["--join", &cluster.address(1), "--witness", "yes"]);
@@ -378,14 +385,14 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
 
 #[test]
 #[ignore = "takes long"]
-fn a_survivor_that_missed_the_first_split_finds_the_new_group() {
-    let mut cluster = Cluster::together(5, 1, &[]).with_cores(&[1, 1, 1, 2, 1]);
-    cluster.begin(3);
+fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
+    let mut cluster = Cluster::on_loopback(5, 1, &[]).with_cores(&[1, 1, 1, 2, 1]);
+    cluster.bootstrap(3);
     expect(&mut cluster.connect(2), &[("SET a old", "OK")]);
-    leave_behind(&mut cluster, 2);
+    checkpoint_and_stop(&mut cluster, 2);
     split_off(&mut cluster, 3..5, 8192);
     expect(&mut cluster.connect(1), &[("SET a new", "OK")]);
-    lose(&mut cluster, &[0, 1]);
+    destroy(&mut cluster, &[0, 1]);
     await_failure(&cluster, 3);
     expect_exit(
         &recover(&mut cluster, 2, "--yes"),
@@ -419,7 +426,7 @@ fn a_survivor_that_missed_the_first_split_finds_the_new_group() {
     cluster.start(4, &[]);
     await_log(&cluster, 4, "no leader");
     cluster.start(2, &[]);
-    cluster.expect_end(4, SUPERSEDED);
+    cluster.expect_failure(4, SUPERSEDED);
     cluster.wipe(4);
     join(&mut cluster, 4, 3);
     expect(
@@ -431,33 +438,34 @@ fn a_survivor_that_missed_the_first_split_finds_the_new_group() {
 
 /// Runs `act` while a client increments `key` through `node`, without any error.
 fn while_serving(cluster: &mut Cluster, node: usize, key: &str, act: impl FnOnce(&mut Cluster)) {
-    let mut client = cluster.entrance(node).open(PATIENCE).unwrap();
+    let mut client = cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
     let line = format!("INCR {key}");
-    let mut count = client.ask(&line).int();
+    let mut count = client.run(&line).int();
     std::thread::scope(|scope| {
-        let (_running, ended) = mpsc::channel::<()>();
+        let (_running, finished) = mpsc::channel::<()>();
         scope.spawn(move || {
-            while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+            while finished.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
+            {
                 count += 1;
-                assert_eq!(client.ask(&line), integer(count));
+                assert_eq!(client.run(&line), integer(count));
             }
         });
         act(cluster);
     });
 }
 
-fn as_group(cluster: &Cluster, group: u16, living: usize) -> String {
+fn as_group(cluster: &Cluster, group: u16, live_node: usize) -> String {
     format!(
         "--as-group {group} --join {} --yes",
-        cluster.address(living)
+        cluster.address(live_node)
     )
 }
 
 #[test]
 fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
-    let mut cluster = Cluster::together(3, 1, &[]).with_cores(&[2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
-    cluster.begin(2);
+    cluster.bootstrap(2);
     split_off(&mut cluster, 2..3, 8192);
     expect(
         &mut cluster.connect(1),
@@ -469,7 +477,7 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
     change_catalog(&cluster, 1);
     await_changed_catalog(&cluster, &[2]);
     while_serving(&mut cluster, 2, "a", |cluster| {
-        lose(cluster, &[0, 1]);
+        destroy(cluster, &[0, 1]);
         await_failure(cluster, 2);
         let peers = cluster.peers(2);
         (0..2).for_each(|node| cluster.start(node, &["--cluster-peers", &peers]));
@@ -477,13 +485,13 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
             await_log(cluster, node, "so it does not bootstrap another");
         }
         // The command waits for a leader for longer than a bootstrap takes.
-        let refusal = cluster.ask(0, "SET a 0").unwrap();
+        let refusal = cluster.try_run(0, "SET a 0").unwrap();
         assert!(refusal.is_error(""), "{refusal:?}");
         assert_eq!(cluster.field(1, "raft_voters"), "");
-        lose(cluster, &[0, 1]);
+        destroy(cluster, &[0, 1]);
         for _ in 0..2 {
             cluster.start(0, &[]);
-            cluster.expect_end(0, "but it has bootstrapped another");
+            cluster.expect_failure(0, "but it has bootstrapped another");
         }
 
         cluster.wipe(0);
@@ -499,17 +507,17 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
         await_groups(cluster, 2);
     });
     (0..3).for_each(|node| await_reply(&cluster, node, "GET b", "saved"));
-    assert_eq!(cluster.ask(1, "GET a"), cluster.ask(2, "GET a"));
+    assert_eq!(cluster.try_run(1, "GET a"), cluster.try_run(2, "GET a"));
     await_changed_catalog(&cluster, &[0, 1, 2]);
     await_healthy(&cluster, 1);
 }
 
 #[test]
 #[ignore = "takes long"]
-fn a_lost_group_is_restored_from_a_backup_of_before_its_split() {
-    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[1, 3, 1, 1]);
+fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 3, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
-    cluster.begin(1);
+    cluster.bootstrap(1);
     expect(
         &mut cluster.connect(0),
         &[
@@ -528,7 +536,7 @@ fn a_lost_group_is_restored_from_a_backup_of_before_its_split() {
     );
     change_catalog(&cluster, 0);
     while_serving(&mut cluster, 0, "b", |cluster| {
-        lose(cluster, &[1, 2]);
+        destroy(cluster, &[1, 2]);
         await_failure(cluster, 0);
         let flags = as_group(cluster, 4096, 3);
         restore(cluster, 1, folder.path(), &["--slots", "4096-8000"]);
@@ -556,7 +564,7 @@ fn a_lost_group_is_restored_from_a_backup_of_before_its_split() {
             false => [2, 1],
         };
         (1..3).for_each(|node| cluster.start(node, &[]));
-        cluster.expect_end(fenced, SUPERSEDED);
+        cluster.expect_failure(fenced, SUPERSEDED);
         cluster.wipe(fenced);
         join(cluster, fenced, kept);
         await_groups(cluster, 3);
@@ -571,11 +579,11 @@ fn a_lost_group_is_restored_from_a_backup_of_before_its_split() {
 }
 
 fn with_a_missed_split_at_version_2() -> Cluster {
-    let mut cluster = Cluster::together(5, 1, &[]);
-    cluster.set_variable(Some(("QUORATE_SPEAKS", "2")));
+    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    cluster.set_env_var(Some(("QUORATE_SPEAKS", "2")));
     let mut cluster = miss_a_split(cluster);
     assert_eq!(cluster.number(0, "raft_cluster_version"), 2);
-    lose(&mut cluster, &[0, 1]);
+    destroy(&mut cluster, &[0, 1]);
     cluster
 }
 
@@ -583,7 +591,7 @@ fn with_a_missed_split_at_version_2() -> Cluster {
 #[ignore = "takes long"]
 fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
     let mut cluster = with_a_missed_split_at_version_2();
-    cluster.set_variable(None);
+    cluster.set_env_var(None);
     expect_exit(
         &recover(&mut cluster, 2, "--yes"),
         0,
@@ -602,7 +610,7 @@ fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
 
 #[test]
 #[ignore = "takes long"]
-fn status_names_the_overlap_after_a_blind_recovery_at_version_2() {
+fn status_reports_overlapping_slots_after_assume_down_at_version_2() {
     let mut cluster = with_a_missed_split_at_version_2();
     (3..5).for_each(|node| cluster.kill(node));
     expect_exit(

@@ -1,16 +1,16 @@
 //! A forced recovery reuses log indexes. Feed positions, ETags and watches from before it must not match the new history.
 
 use super::{
-    await_groups, await_reply, back_up, expect, expect_exit, lose, recover, restore, split_off,
+    await_groups, await_reply, back_up, destroy, expect, expect_exit, recover, restore, split_off,
 };
-use crate::http::{Answer, Client, Events};
+use crate::http::{Client, Events, HttpResponse};
 use crate::kit::{Cluster, free_port, ok, program};
 
 const FEED: [&str; 2] = ["--change-feed-size", "1mb"];
 
 /// Starts a node with HTTP, and waits until it has caught up.
 fn start(cluster: &mut Cluster, node: usize, args: &[&str]) -> Client {
-    let client = Client::beside(&cluster.entrance(node), free_port());
+    let client = Client::in_namespace_of(&cluster.endpoint(node), free_port());
     let port = client.port.to_string();
     cluster.start(node, &[args, &["--http-port", &port]].concat());
     await_reply(cluster, node, "DBSIZE", ":");
@@ -18,13 +18,13 @@ fn start(cluster: &mut Cluster, node: usize, args: &[&str]) -> Client {
 }
 
 fn feed(client: &Client, from: u64) -> Events {
-    Events::of(client, &format!("/v1/changes?from={from}"))
+    Events::open(client, &format!("/v1/changes?from={from}"))
 }
 
 /// Sets the key `a` 40 times, each in its own log entry. Returns the feed positions and the ETags.
 fn write(client: &Client, events: &mut Events) -> (Vec<u64>, Vec<String>) {
     let put = |_| {
-        let written = client.ask_with("PUT /v1/keys/a", b"value");
+        let written = client.request_with_body("PUT /v1/keys/a", b"value");
         let (name, position, data) = events.next();
         assert_eq!(name, "changes", "{data}");
         (position, written.header("etag").to_string())
@@ -35,8 +35,8 @@ fn write(client: &Client, events: &mut Events) -> (Vec<u64>, Vec<String>) {
 /// Expects a gap after `position`, and returns where the feed resumes.
 #[track_caller]
 fn gap_after(client: &Client, position: u64) -> u64 {
-    let client = client.with("Last-Event-ID", &position.to_string());
-    let head = Answer::head(&mut client.send("GET /v1/changes", b"")).unwrap();
+    let client = client.with_header("Last-Event-ID", &position.to_string());
+    let head = HttpResponse::head(&mut client.send("GET /v1/changes", b"")).unwrap();
     assert_eq!(head.status, 410, "no gap after {position}");
     head.header("quorate-first").parse().unwrap()
 }
@@ -54,8 +54,8 @@ fn overwrite(client: &Client, lost: &(Vec<u64>, Vec<String>)) -> (Vec<u64>, Vec<
 }
 
 #[test]
-fn each_recovery_is_a_gap_in_the_feed_and_outdates_etags() {
-    let mut cluster = Cluster::together(2, 1, &FEED).with_cores(&[4, 1]);
+fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
+    let mut cluster = Cluster::on_loopback(2, 1, &FEED).with_cores(&[4, 1]);
     let mut client = start(&mut cluster, 0, &[]);
     for (leader, survivor) in [(0, 1), (1, 0)] {
         let address = cluster.address(leader);
@@ -63,7 +63,7 @@ fn each_recovery_is_a_gap_in_the_feed_and_outdates_etags() {
         start(&mut cluster, survivor, &learner);
         cluster.stop(survivor);
         let lost = write(&client, &mut feed(&client, 0));
-        lose(&mut cluster, &[leader]);
+        destroy(&mut cluster, &[leader]);
         expect_exit(&recover(&mut cluster, survivor, "--yes"), 0, &[]);
         client = start(&mut cluster, survivor, &[]);
         let (positions, tags) = overwrite(&client, &lost);
@@ -74,19 +74,19 @@ fn each_recovery_is_a_gap_in_the_feed_and_outdates_etags() {
             client = start(&mut cluster, survivor, &[]);
             assert_eq!(feed(&client, positions[0] + 1).next().1, positions[1]);
             assert!(gap_after(&client, lost.0[39]) <= positions[0]);
-            assert_eq!(client.ask("GET /v1/keys/a").header("etag"), tags[39]);
-            assert_eq!(cluster.ask(survivor, "SAVE"), Some(ok()));
+            assert_eq!(client.request("GET /v1/keys/a").header("etag"), tags[39]);
+            assert_eq!(cluster.try_run(survivor, "SAVE"), Some(ok()));
         }
-        let unchanged = client.with("If-Match", &tags[39]);
-        assert_eq!(unchanged.ask("DELETE /v1/keys/a").status, 204);
+        let unchanged = client.with_header("If-Match", &tags[39]);
+        assert_eq!(unchanged.request("DELETE /v1/keys/a").status, 204);
     }
 }
 
 #[test]
 fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
-    let mut cluster = Cluster::together(3, 1, &FEED).with_cores(&[1, 4, 1]);
+    let mut cluster = Cluster::on_loopback(3, 1, &FEED).with_cores(&[1, 4, 1]);
     let folder = tempfile::tempdir().unwrap();
-    cluster.begin(1);
+    cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
     back_up(&cluster, program(), folder.path());
     cluster.stop(1);
@@ -95,7 +95,7 @@ fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
     let mut watcher = cluster.connect(0);
     expect(&mut watcher, &[("WATCH {a}absent", "OK")]);
 
-    lose(&mut cluster, &[1]);
+    destroy(&mut cluster, &[1]);
     restore(&cluster, 1, folder.path(), &["--slots", "8192-16383"]);
     let flags = format!("--as-group 8192 --join {} --yes", cluster.address(0));
     expect_exit(&recover(&mut cluster, 1, &flags), 0, &[]);
@@ -114,5 +114,5 @@ fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
     let replica = start(&mut cluster, 2, &["--join", &leader]);
     let (positions, tags) = write(&client, &mut feed(&replica, 0));
     assert_eq!(feed(&client, positions[0]).next().1, positions[0]);
-    assert_eq!(replica.ask("GET /v1/keys/a").header("etag"), tags[39]);
+    assert_eq!(replica.request("GET /v1/keys/a").header("etag"), tags[39]);
 }

@@ -1,7 +1,7 @@
 //! Partitioning, with real processes.
 //!
 //! - `splits`: `RAFT SPLIT` under load and with kills; when it is refused.
-//! - `objections`: when a split needs `FORCE`.
+//! - `split_checks`: when a split needs `FORCE`.
 //! - `unowned`: how the keys of the other group are dropped after a split.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
@@ -14,7 +14,7 @@ mod bootstrap;
 mod commands;
 mod disasters;
 mod generations;
-mod objections;
+mod split_checks;
 mod splits;
 mod unowned;
 
@@ -22,7 +22,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::kit::{Cluster, Connection, Ended, PATIENCE, Value, eventually, program, shown};
+use crate::kit::{
+    Cluster, Connection, NodeExit, TEST_TIMEOUT, Value, eventually, format_reply, program,
+};
 
 /// Hash tags of the lower and the upper half of the slots: 3300 and 15495.
 const LOW: &str = "{b}";
@@ -32,7 +34,7 @@ const HIGH: &str = "{a}";
 #[track_caller]
 fn expect(connection: &mut Connection, exchanges: &[(&str, &str)]) {
     for (line, expected) in exchanges {
-        let reply = shown(&connection.ask(line));
+        let reply = format_reply(&connection.run(line));
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
 }
@@ -49,7 +51,7 @@ fn add_learners(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
     });
 }
 
-fn split_line(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str) -> String {
+fn split_command(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str) -> String {
     let addresses: Vec<String> = nodes.map(|node| cluster.address(node)).collect();
     format!("RAFT SPLIT {} {options}", addresses.join(" "))
         .trim()
@@ -60,7 +62,9 @@ fn split_line(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str) -
 pub fn await_groups(cluster: &Cluster, count: usize) {
     cluster.await_some("all groups are settled", |cluster| {
         let is_settled = |node| {
-            let state = cluster.ask(node, "CLUSTER INFO").map(|one| shown(&one));
+            let state = cluster
+                .try_run(node, "CLUSTER INFO")
+                .map(|one| format_reply(&one));
             state.is_some_and(|state| state.contains("cluster_state:ok"))
                 && cluster.info(node, "cluster", "cluster_groups") == count.to_string()
                 && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
@@ -71,7 +75,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
 }
 
 /// Starts all nodes of `cluster` as `groups` groups, with `zone_of` each node.
-fn begin_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize) -> String) {
+fn bootstrap_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize) -> String) {
     let (peers, count) = (cluster.peers(cluster.count()), groups.to_string());
     for node in 0..cluster.count() {
         let zone = zone_of(node);
@@ -98,15 +102,18 @@ fn nodes_of(cluster: &Cluster, slot: u16) -> Vec<usize> {
         .collect()
 }
 
-fn size(cluster: &Cluster, node: usize) -> i64 {
-    cluster.ask(node, "DBSIZE").as_ref().map_or(-1, Value::int)
+fn dbsize(cluster: &Cluster, node: usize) -> i64 {
+    cluster
+        .try_run(node, "DBSIZE")
+        .as_ref()
+        .map_or(-1, Value::int)
 }
 
 /// Gives the slots of node 0's group from `slot` on to `nodes`, which join it first.
 pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16) {
     let groups = cluster.info(0, "cluster", "cluster_groups");
     add_learners(cluster, nodes.clone());
-    let line = split_line(cluster, nodes, &format!("SLOT {slot} FORCE"));
+    let line = split_command(cluster, nodes, &format!("SLOT {slot} FORCE"));
     await_reply(cluster, 0, &line, "OK");
     await_groups(cluster, groups.parse::<usize>().unwrap() + 1);
 }
@@ -114,54 +121,59 @@ pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16
 /// Repeats a command until its reply starts as `expected`.
 #[track_caller]
 pub fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        let reply = cluster.ask(node, line).map(|reply| shown(&reply));
+        let reply = cluster
+            .try_run(node, line)
+            .map(|reply| format_reply(&reply));
         if reply.as_ref().is_some_and(|one| one.starts_with(expected)) {
             return;
         }
-        assert!(begun.elapsed() < PATIENCE, "node {node}: {line}: {reply:?}");
+        assert!(
+            started.elapsed() < TEST_TIMEOUT,
+            "node {node}: {line}: {reply:?}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 fn await_log(cluster: &Cluster, node: usize, text: &str) {
-    eventually(text, || cluster.said(node).contains(text));
+    eventually(text, || cluster.output(node).contains(text));
 }
 
 /// Runs a tool beside the nodes.
-pub fn tool(cluster: &Cluster, program: &Path, args: &[&str]) -> Ended {
+pub fn tool(cluster: &Cluster, program: &Path, args: &[&str]) -> NodeExit {
     let mut command = Command::new(program);
-    cluster.beside(0, command.args(args));
-    let ended = command.output().unwrap();
-    Ended {
-        status: ended.status,
-        output: String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap(),
+    cluster.set_namespace(0, command.args(args));
+    let exit = command.output().unwrap();
+    NodeExit {
+        status: exit.status,
+        output: String::from_utf8([exit.stdout, exit.stderr].concat()).unwrap(),
     }
 }
 
 /// Checks the exit status of a program, and that its output has each of `parts`.
 #[track_caller]
-pub fn expect_exit(ended: &Ended, status: i32, parts: &[&str]) {
-    let has_all = parts.iter().all(|part| ended.output.contains(part));
-    let code = ended.status.code();
+pub fn expect_exit(exit: &NodeExit, status: i32, parts: &[&str]) {
+    let has_all = parts.iter().all(|part| exit.output.contains(part));
+    let code = exit.status.code();
     assert!(
         code == Some(status) && has_all,
         "{code:?}, expected {status} and {parts:?}:\n{}",
-        ended.output
+        exit.output
     );
 }
 
-fn status(cluster: &Cluster, node: usize) -> Ended {
+fn status(cluster: &Cluster, node: usize) -> NodeExit {
     tool(cluster, program(), &["status", &cluster.address(node)])
 }
 
 fn await_healthy(cluster: &Cluster, node: usize) {
-    let begun = Instant::now();
-    while let ended = status(cluster, node)
-        && !ended.status.success()
+    let started = Instant::now();
+    while let exit = status(cluster, node)
+        && !exit.status.success()
     {
-        assert!(begun.elapsed() < PATIENCE, "{}", ended.output);
+        assert!(started.elapsed() < TEST_TIMEOUT, "{}", exit.output);
     }
 }
 
@@ -182,15 +194,15 @@ pub fn restore(cluster: &Cluster, node: usize, folder: &Path, options: &[&str]) 
 }
 
 /// Runs `--cluster-recover` with `flags` on a node that is stopped.
-pub fn recover(cluster: &mut Cluster, node: usize, flags: &str) -> Ended {
+pub fn recover(cluster: &mut Cluster, node: usize, flags: &str) -> NodeExit {
     let args = ["--cluster-recover"]
         .into_iter()
         .chain(flags.split_whitespace());
-    cluster.run_to_end(node, &args.collect::<Vec<_>>())
+    cluster.run_to_exit(node, &args.collect::<Vec<_>>())
 }
 
 /// Destroys running nodes with their disks.
-pub fn lose(cluster: &mut Cluster, nodes: &[usize]) {
+pub fn destroy(cluster: &mut Cluster, nodes: &[usize]) {
     for &node in nodes {
         cluster.kill(node);
         cluster.wipe(node);

@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::{HIGH, LOW, add_learners, await_groups, expect, size, split_line};
-use crate::kit::{Cluster, Entrance, PATIENCE, SMALL, Value, command, eventually, ok, shown};
+use super::{HIGH, LOW, add_learners, await_groups, dbsize, expect, split_command};
+use crate::kit::{
+    Cluster, NodeEndpoint, SMALL_LOG, TEST_TIMEOUT, Value, command, eventually, format_reply, ok,
+};
 
 /// Lists that each writer appends to, in as many slots.
 const LISTS: u64 = 6;
@@ -24,9 +26,9 @@ struct Load {
 }
 
 /// Ends the load also when the test fails.
-struct Ending<'l>(&'l Load);
+struct StopGuard<'l>(&'l Load);
 
-impl Drop for Ending<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.is_over.store(true, Ordering::SeqCst);
     }
@@ -38,10 +40,10 @@ fn list(writer: usize, number: u64) -> String {
 
 impl Load {
     /// Appends rising numbers in pipelines, each followed by a read that has to see it.
-    fn write(&self, entrance: &Entrance, writer: usize) -> Appended {
+    fn write(&self, endpoint: &NodeEndpoint, writer: usize) -> Appended {
         let (mut appended, mut connection, mut next) = (Appended::default(), None, 0);
         while !self.is_over.load(Ordering::SeqCst) {
-            connection = connection.or_else(|| entrance.open(PATIENCE).ok());
+            connection = connection.or_else(|| endpoint.open(TEST_TIMEOUT).ok());
             let Some(open) = &mut connection else {
                 std::thread::sleep(Duration::from_millis(20));
                 continue;
@@ -71,7 +73,7 @@ impl Load {
                 }
                 appended
                     .errors
-                    .extend(pair.iter().filter(|one| one.is_error("")).map(shown));
+                    .extend(pair.iter().filter(|one| one.is_error("")).map(format_reply));
             }
             self.rounds.fetch_add(1, Ordering::SeqCst);
             std::thread::sleep(Duration::from_millis(2));
@@ -91,22 +93,22 @@ impl Load {
 fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster, &Load)) -> Vec<String> {
     let load = &Load::default();
     let all: Vec<Appended> = std::thread::scope(|scope| {
-        let ending = Ending(load);
-        let entrances = (0..cluster.count()).map(|node| (node, cluster.entrance(node)));
-        let writers: Vec<_> = entrances
-            .map(|(node, entrance)| scope.spawn(move || load.write(&entrance, node)))
+        let stop_guard = StopGuard(load);
+        let endpoints = (0..cluster.count()).map(|node| (node, cluster.endpoint(node)));
+        let writers: Vec<_> = endpoints
+            .map(|(node, endpoint)| scope.spawn(move || load.write(&endpoint, node)))
             .collect();
         load.await_rounds();
         act(cluster, load);
         load.await_rounds();
-        drop(ending);
+        drop(stop_guard);
         writers.into_iter().map(|one| one.join().unwrap()).collect()
     });
     for (writer, appended) in all.iter().enumerate() {
         let mut connection = cluster.connect((writer + 1) % cluster.count());
         let mut found = Vec::new();
         for number in 0..LISTS {
-            let reply = connection.ask(&format!("LRANGE {} 0 -1", list(writer, number)));
+            let reply = connection.run(&format!("LRANGE {} 0 -1", list(writer, number)));
             let numbers: Vec<u64> = reply
                 .elements()
                 .iter()
@@ -129,53 +131,58 @@ fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster, &Load)) -> V
 
 #[test]
 fn plain_clients_run_through_two_splits_without_an_error() {
-    let mut cluster = Cluster::together(5, 1, &[]).with_cores(&[4, 1, 2, 3, 1]);
-    cluster.begin(2);
+    let mut cluster = Cluster::on_loopback(5, 1, &[]).with_cores(&[4, 1, 2, 3, 1]);
+    cluster.bootstrap(2);
     add_learners(&mut cluster, 2..5);
     cluster
         .connect(0)
-        .ask(&format!("RAFT REMOVEPEER {}", cluster.address(4)));
+        .run(&format!("RAFT REMOVEPEER {}", cluster.address(4)));
     cluster.kill(4);
     cluster.wipe(4);
     let errors = under_load(&mut cluster, |cluster, load| {
-        assert_eq!(cluster.connect(3).ask(&split_line(cluster, 2..4, "")), ok());
+        assert_eq!(
+            cluster.connect(3).run(&split_command(cluster, 2..4, "")),
+            ok()
+        );
         load.await_rounds();
         cluster.start(4, &["--join", &cluster.address(2), "--join-as", "learner"]);
         cluster.await_some("a learner", |one| {
             (one.field(4, "raft_has_quorum") == "1").then_some(())
         });
         assert_eq!(
-            cluster.connect(2).ask(&split_line(cluster, 4..5, "FORCE")),
+            cluster
+                .connect(2)
+                .run(&split_command(cluster, 4..5, "FORCE")),
             ok()
         );
         await_groups(cluster, 3);
     });
     assert_eq!(errors, Vec::<String>::new());
-    let sizes = [0, 2, 4].map(|node| size(&cluster, node));
+    let sizes = [0, 2, 4].map(|node| dbsize(&cluster, node));
     assert_eq!(sizes.iter().sum::<i64>(), 5 * LISTS as i64 + 1, "{sizes:?}");
     assert!(sizes.iter().all(|size| *size > 0), "{sizes:?}");
 }
 
 #[test]
 fn three_nodes_become_six_with_kills() {
-    let mut cluster = Cluster::together(6, 1, &SMALL).with_cores(&[1, 2, 1, 1, 1, 2]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(6, 1, &SMALL_LOG).with_cores(&[1, 2, 1, 1, 1, 2]);
+    cluster.bootstrap(3);
     add_learners(&mut cluster, 3..6);
     under_load(&mut cluster, |cluster, load| {
-        let (line, leader) = (split_line(cluster, 3..6, "SLOT 8192"), cluster.leader());
+        let (line, leader) = (split_command(cluster, 3..6, "SLOT 8192"), cluster.leader());
         // The leader and a learner die as soon as one node has applied the split.
-        let mut asking = cluster.connect(leader);
-        asking
+        let mut admin = cluster.connect(leader);
+        admin
             .send(&command(&line.split(' ').collect::<Vec<_>>()))
             .unwrap();
         let mut watching = cluster.connect(leader);
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         while !watching
-            .ask("INFO cluster")
+            .run("INFO cluster")
             .text()
             .contains("cluster_groups:2")
         {
-            assert!(begun.elapsed() < PATIENCE, "{:?}", asking.reply());
+            assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", admin.reply());
         }
         for victims in [vec![leader, 3], vec![4, 5], (0..6).collect()] {
             victims.iter().for_each(|node| cluster.kill(*node));
@@ -190,22 +197,25 @@ fn three_nodes_become_six_with_kills() {
         assert_eq!(cluster.field(node, "raft_voters").split(',').count(), 3);
         assert_eq!(cluster.field(node, "raft_learners"), "");
         assert_eq!(
-            cluster.ask(node, "DEBUG DIGEST"),
-            cluster.ask(node / 3 * 3, "DEBUG DIGEST")
+            cluster.try_run(node, "DEBUG DIGEST"),
+            cluster.try_run(node / 3 * 3, "DEBUG DIGEST")
         );
     }
-    assert_eq!(size(&cluster, 0) + size(&cluster, 3), 6 * LISTS as i64 + 1);
+    assert_eq!(
+        dbsize(&cluster, 0) + dbsize(&cluster, 3),
+        6 * LISTS as i64 + 1
+    );
 }
 
 #[test]
 fn a_split_is_refused_with_its_reason_until_it_is_safe() {
-    let mut cluster = Cluster::together(2, 2, &[]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(2, 2, &[]);
+    cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let (mut first, mut learner) = (cluster.connect(0), cluster.connect(1));
     let (split, forced) = (
-        split_line(&cluster, 1..2, ""),
-        split_line(&cluster, 1..2, "SLOT 8192 FORCE"),
+        split_command(&cluster, 1..2, ""),
+        split_command(&cluster, 1..2, "SLOT 8192 FORCE"),
     );
     expect(
         &mut first,
@@ -213,7 +223,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
             ("RAFT SPLIT FORCE", "-ERR syntax error"),
             ("RAFT SPLIT 127.0.0.1:1", "-ERR 127.0.0.1:1 is not a member"),
             (
-                &split_line(&cluster, 0..1, ""),
+                &split_command(&cluster, 0..1, ""),
                 &format!("-ERR {} is a voter", cluster.address(0)),
             ),
             (
@@ -256,7 +266,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     let counted = ["calls", "commands"]
         .map(|name| cluster.info(1, "cluster", &format!("cluster_crossslot_{name}")));
     assert_eq!(counted, ["3", "script,exec,mset"]);
-    let refusal = shown(&first.ask(&split));
+    let refusal = format_reply(&first.run(&split));
     assert!(
         refusal.contains("(script, exec, mset): add FORCE"),
         "{refusal}"
@@ -288,11 +298,11 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     cluster.await_some("two wait", |one| {
         (one.info(0, "clients", "blocked_clients") == "2").then_some(())
     });
-    assert_eq!(first.ask(&forced), ok());
+    assert_eq!(first.run(&forced), ok());
     let moved = format!("-MOVED 15495 {}", cluster.address(1));
-    assert_eq!(shown(&high.reply().unwrap()), moved);
-    assert_eq!(shown(&caching.reply().unwrap()), ">[invalidate nil]");
-    eventually("a redirect", || caching.ask("GET a").is_error("MOVED"));
+    assert_eq!(format_reply(&high.reply().unwrap()), moved);
+    assert_eq!(format_reply(&caching.reply().unwrap()), ">[invalidate nil]");
+    eventually("a redirect", || caching.run("GET a").is_error("MOVED"));
     expect(
         &mut watching,
         &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "[:2]")],
@@ -301,7 +311,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
         &mut learner,
         &[("KEYS ?", "[a]"), (&format!("RPUSH {LOW} x"), ":1")],
     );
-    assert_eq!(shown(&low.reply().unwrap()), "[{b} x]");
+    assert_eq!(format_reply(&low.reply().unwrap()), "[{b} x]");
     expect(
         &mut first,
         &[(
@@ -314,14 +324,14 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
 #[test]
 fn two_groups_hold_more_than_one_node_can() {
     const VALUE_BYTES: usize = 32 << 10;
-    let mut cluster = Cluster::together(2, 1, &["--maxmemory", "48mb"]);
-    cluster.begin(1);
+    let mut cluster = Cluster::on_loopback(2, 1, &["--maxmemory", "48mb"]);
+    cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let mut connection = cluster.connect(0);
     let value = |key: usize| format!("{key:>VALUE_BYTES$}");
     let mut keys = 0;
-    let mut fill = |connection: &mut crate::kit::Connection, most: usize| {
-        while keys < most {
+    let mut fill = |connection: &mut crate::kit::Connection, max_keys: usize| {
+        while keys < max_keys {
             match connection
                 .call(&["SET", &format!("key:{keys}"), &value(keys)])
                 .unwrap()
@@ -333,14 +343,14 @@ fn two_groups_hold_more_than_one_node_can() {
         }
         keys
     };
-    let alone = fill(&mut connection, usize::MAX);
-    eventually("the advice", || cluster.said(0).contains("RAFT SPLIT"));
-    assert_eq!(connection.ask(&split_line(&cluster, 1..2, "")), ok());
+    let single_group_keys = fill(&mut connection, usize::MAX);
+    eventually("the advice", || cluster.output(0).contains("RAFT SPLIT"));
+    assert_eq!(connection.run(&split_command(&cluster, 1..2, "")), ok());
     await_groups(&cluster, 2);
-    let halves = [0, 1].map(|node| size(&cluster, node));
+    let halves = [0, 1].map(|node| dbsize(&cluster, node));
     assert!(halves[0].abs_diff(halves[1]) <= 4, "{halves:?}");
     let wanted = (48 << 20) / VALUE_BYTES + 1;
-    assert!(alone < wanted);
+    assert!(single_group_keys < wanted);
     eventually("room for more", || fill(&mut connection, wanted) == wanted);
     // A full group refuses forwarded writes too, and only its own.
     for at in 0.. {
@@ -353,7 +363,7 @@ fn two_groups_hold_more_than_one_node_can() {
     let mut other = cluster.connect(1);
     expect(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
     eventually("a full group", || {
-        connection.ask("SET a 1 XX").is_error("OOM")
+        connection.run("SET a 1 XX").is_error("OOM")
     });
     expect(
         &mut connection,
@@ -369,18 +379,18 @@ fn two_groups_hold_more_than_one_node_can() {
         &[("SET b 1", "OK"), ("CONFIG SET maxmemory 64mb", "OK")],
     );
     // The dropped keys stay dropped, also in an incremental checkpoint.
-    let sizes = [0, 1].map(|node| size(&cluster, node));
+    let sizes = [0, 1].map(|node| dbsize(&cluster, node));
     for node in 0..2 {
-        assert_eq!(cluster.ask(node, "SAVE"), Some(ok()));
+        assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
         cluster.kill(node);
         cluster.start(node, &[]);
     }
     await_groups(&cluster, 2);
-    assert_eq!([0, 1].map(|node| size(&cluster, node)), sizes);
+    assert_eq!([0, 1].map(|node| dbsize(&cluster, node)), sizes);
     let mut connection = cluster.connect(1);
     for key in 0..wanted {
         assert!(
-            connection.ask(&format!("GET key:{key}")).text() == value(key),
+            connection.run(&format!("GET key:{key}")).text() == value(key),
             "{key}"
         );
     }

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::{HIGH, LOW, add_learners, await_groups, expect, split_line};
-use crate::kit::{Cluster, PATIENCE, SMALL, Value, command, ok};
+use super::{HIGH, LOW, add_learners, await_groups, expect, split_command};
+use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Value, command, ok};
 
 /// Keys in each half of the slots: enough for a kill to come during the drop.
 const KEYS: i64 = 30_000;
@@ -15,11 +15,11 @@ fn fill(cluster: &Cluster, count: i64) {
     let mut written = [0, 0];
     for tag in 0.. {
         let key = format!("{{{tag}}}");
-        let slot = connection.ask(&format!("CLUSTER KEYSLOT {key}")).int();
+        let slot = connection.run(&format!("CLUSTER KEYSLOT {key}")).int();
         let half = &mut written[usize::from(slot >= 8192)];
         if *half < count {
             let pairs: Vec<String> = (0..1000).map(|n| format!("{key}{n} {n}")).collect();
-            assert_eq!(connection.ask(&format!("MSET {}", pairs.join(" "))), ok());
+            assert_eq!(connection.run(&format!("MSET {}", pairs.join(" "))), ok());
             *half += 1000;
         }
         if written == [count; 2] {
@@ -31,7 +31,7 @@ fn fill(cluster: &Cluster, count: i64) {
 /// The first reply to `DBSIZE` that is a number and is accepted.
 fn await_size(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> i64 {
     cluster.await_some(&format!("the size of node {node}"), |cluster| match cluster
-        .ask(node, "DBSIZE")?
+        .try_run(node, "DBSIZE")?
     {
         Value::Int(keys) => Some(keys).filter(|keys| accepts(*keys)),
         _ => None,
@@ -44,27 +44,27 @@ fn expect_agreement(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
         assert_eq!(await_size(cluster, node, |_| true), keys, "node {node}");
         assert_eq!(cluster.field(node, "raft_digest_alarm"), "0");
         assert_eq!(
-            cluster.ask(node, "DEBUG DIGEST"),
-            cluster.ask(nodes.start, "DEBUG DIGEST")
+            cluster.try_run(node, "DEBUG DIGEST"),
+            cluster.try_run(nodes.start, "DEBUG DIGEST")
         );
     }
 }
 
 #[test]
 fn a_drop_survives_the_loss_of_its_leader_and_restarts() {
-    let mut cluster = Cluster::together(4, 1, &SMALL).with_cores(&[2, 1, 3, 2]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(4, 1, &SMALL_LOG).with_cores(&[2, 1, 3, 2]);
+    cluster.bootstrap(3);
     fill(&cluster, KEYS);
     let leader = cluster.leader();
     add_learners(&mut cluster, 3..4);
     await_size(&cluster, 3, |keys| keys == 2 * KEYS);
-    let line = split_line(&cluster, 3..4, "SLOT 8192 FORCE");
-    let (mut asking, mut watching) = (cluster.connect(leader), cluster.connect(leader));
+    let line = split_command(&cluster, 3..4, "SLOT 8192 FORCE");
+    let (mut admin, mut watching) = (cluster.connect(leader), cluster.connect(leader));
     let words: Vec<&str> = line.split(' ').collect();
-    asking.send(&command(&words)).unwrap();
-    let begun = std::time::Instant::now();
-    while watching.ask("DBSIZE").int() == 2 * KEYS {
-        assert!(begun.elapsed() < PATIENCE, "{:?}", asking.reply());
+    admin.send(&command(&words)).unwrap();
+    let started = std::time::Instant::now();
+    while watching.run("DBSIZE").int() == 2 * KEYS {
+        assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", admin.reply());
     }
     for node in [leader, 3] {
         cluster.kill(node);
@@ -90,13 +90,13 @@ fn a_drop_survives_the_loss_of_its_leader_and_restarts() {
 
 #[test]
 fn a_member_that_missed_the_drop_catches_up() {
-    let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[1, 2, 2, 1]);
-    cluster.begin(3);
+    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 2, 2, 1]);
+    cluster.bootstrap(3);
     fill(&cluster, 5000);
     let (leader, absent) = (cluster.leader(), cluster.follower());
     add_learners(&mut cluster, 3..4);
     cluster.kill(absent);
-    let line = split_line(&cluster, 3..4, "SLOT 8192 FORCE");
+    let line = split_command(&cluster, 3..4, "SLOT 8192 FORCE");
     expect(&mut cluster.connect(leader), &[(&line, "OK")]);
     await_groups(&cluster, 2);
     cluster.start(absent, &[]);
@@ -106,18 +106,18 @@ fn a_member_that_missed_the_drop_catches_up() {
 
 #[test]
 fn a_cluster_at_version_2_drops_through_its_log() {
-    let mut cluster = Cluster::together(3, 2, &[]);
+    let mut cluster = Cluster::on_loopback(3, 2, &[]);
     let (peers, first) = (cluster.peers(2), cluster.address(0));
     let old = Some(("QUORATE_SPEAKS", "2"));
-    let founding = ["--cluster-peers", &peers, "--expect", "2"];
-    cluster.start(0, &founding);
-    cluster.start_with(1, &founding, old);
+    let bootstrap_args = ["--cluster-peers", &peers, "--expect", "2"];
+    cluster.start(0, &bootstrap_args);
+    cluster.start_with(1, &bootstrap_args, old);
     cluster.wait_for_all(2);
     fill(&cluster, 5000);
     let leader = cluster.leader();
     cluster.start_with(2, &["--join", &first, "--join-as", "learner"], old);
     await_size(&cluster, 2, |keys| keys == 10_000);
-    let line = split_line(&cluster, 2..3, "SLOT 8192 FORCE");
+    let line = split_command(&cluster, 2..3, "SLOT 8192 FORCE");
     expect(&mut cluster.connect(leader), &[(&line, "OK")]);
     await_groups(&cluster, 2);
     for node in 0..3 {

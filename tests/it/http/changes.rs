@@ -5,16 +5,16 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use super::{Answer, Client, start};
+use super::{Client, HttpResponse, start};
 use crate::kit::ok;
 
 /// The events of an answer that does not end: what each is called, its id, and what it says.
 pub struct Events(BufReader<TcpStream>);
 
 impl Events {
-    pub fn of(client: &Client, path: &str) -> Events {
+    pub fn open(client: &Client, path: &str) -> Events {
         let mut stream = client.send(&format!("GET {path}"), b"");
-        let head = Answer::head(&mut stream).unwrap();
+        let head = HttpResponse::head(&mut stream).unwrap();
         let kind = head.header("content-type").to_string();
         assert_eq!((head.status, &kind[..]), (200, "text/event-stream"));
         Events(stream)
@@ -35,7 +35,7 @@ impl Events {
     }
 
     /// Changes of keys, as far as one that is called `last`, with the index of each.
-    fn upto(&mut self, last: &str) -> Vec<(u64, Value)> {
+    fn read_until(&mut self, last: &str) -> Vec<(u64, Value)> {
         let mut changes = Vec::new();
         loop {
             let (name, id, data) = self.next();
@@ -51,17 +51,17 @@ impl Events {
 }
 
 #[test]
-fn changes_come_as_events_and_go_on_after_a_kill() {
+fn the_feed_streams_changes_and_resumes_after_a_kill() {
     let (mut server, client) = start(&["--change-feed-size", "1mb"]);
-    let mut wire = server.wire();
-    let mut events = Events::of(&client, "/v1/changes");
+    let mut wire = server.client();
+    let mut events = Events::open(&client, "/v1/changes");
     assert_eq!(wire.run("SET a 1"), ok());
     assert_eq!(wire.run("SELECT 3"), ok());
     wire.call(&[&b"HSET"[..], b"\xff", b"f", b"v"]);
     assert_eq!(wire.run("FLUSHDB"), ok());
     assert_eq!(wire.run("SET last 1"), ok());
-    let told = events.upto("last");
-    let changes: Vec<&Value> = told.iter().map(|(_, change)| change).collect();
+    let received = events.read_until("last");
+    let changes: Vec<&Value> = received.iter().map(|(_, change)| change).collect();
     let expected = [
         json!({ "db": 0, "key": "a", "event": "set" }),
         json!({ "db": 3, "key": { "base64": "/w==" }, "event": "hset" }),
@@ -72,38 +72,41 @@ fn changes_come_as_events_and_go_on_after_a_kill() {
 
     // As a browser comes back, which says what it saw last.
     server.kill();
-    server.begin();
-    let seen = told[1].0.to_string();
-    let mut events = Events::of(&client.with("Last-Event-ID", &seen), "/v1/changes?from=1");
-    assert_eq!(events.upto("last"), told[2..]);
-    let from = format!("/v1/changes?from={}", told[0].0);
-    assert_eq!(Events::of(&client, &from).upto("last"), told);
+    server.launch();
+    let seen = received[1].0.to_string();
+    let mut events = Events::open(
+        &client.with_header("Last-Event-ID", &seen),
+        "/v1/changes?from=1",
+    );
+    assert_eq!(events.read_until("last"), received[2..]);
+    let from = format!("/v1/changes?from={}", received[0].0);
+    assert_eq!(Events::open(&client, &from).read_until("last"), received);
 }
 
 /// He hears of keys that he may use, as long as he is a user, and only where he may list them.
 #[test]
-fn changes_are_told_to_whom_they_concern() {
+fn the_feed_enforces_acls() {
     let (server, client) = start(&["--change-feed-size", "1mb"]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     wire.run("ACL SETUSER ada on >x ~own:* +scan");
     wire.run("ACL SETUSER bob on >x ~* +get");
     // `ada:x` and `bob:x`
     let [ada, bob] =
-        ["Basic YWRhOng=", "Basic Ym9iOng="].map(|one| client.with("Authorization", one));
-    assert_eq!(bob.ask("GET /v1/changes").status, 403);
+        ["Basic YWRhOng=", "Basic Ym9iOng="].map(|one| client.with_header("Authorization", one));
+    assert_eq!(bob.request("GET /v1/changes").status, 403);
     assert_eq!(
         client
-            .with("Authorization", "Basic YWRhOnk=")
-            .ask("GET /v1/changes")
+            .with_header("Authorization", "Basic YWRhOnk=")
+            .request("GET /v1/changes")
             .status,
         401
     );
-    let mut events = Events::of(&ada, "/v1/changes");
+    let mut events = Events::open(&ada, "/v1/changes");
     wire.run("SET secret 1");
     wire.run("MSET own:a 1 other 2");
     wire.run("SET own:b 1");
-    let told = events.upto("own:b");
-    let keys: Vec<&Value> = told.iter().map(|(_, change)| &change["key"]).collect();
+    let received = events.read_until("own:b");
+    let keys: Vec<&Value> = received.iter().map(|(_, change)| &change["key"]).collect();
     assert_eq!(keys, ["own:a", "own:b"]);
     wire.run("ACL SETUSER ada off");
     // Until the thread has heard of it.
@@ -115,23 +118,23 @@ fn changes_are_told_to_whom_they_concern() {
 }
 
 #[test]
-fn what_is_too_long_ago_is_said() {
+fn a_trimmed_position_returns_410_and_a_disabled_feed_400() {
     let (server, client) = start(&["--change-feed-size", "1"]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let key = "k".repeat(30_000);
     let mut gone = None;
     crate::kit::eventually("the first ones go", || {
         assert_eq!(wire.run(&format!("SET {key} 1")), ok());
-        let answer = client.send("GET /v1/changes?from=1", b"");
-        gone = Answer::head(&mut { answer }).filter(|answer| answer.status == 410);
+        let response = client.send("GET /v1/changes?from=1", b"");
+        gone = HttpResponse::head(&mut { response }).filter(|response| response.status == 410);
         gone.is_some()
     });
     let first = gone.unwrap().header("quorate-first").to_string();
-    let mut events = Events::of(&client, &format!("/v1/changes?from={first}"));
+    let mut events = Events::open(&client, &format!("/v1/changes?from={first}"));
     assert_eq!(wire.run("SET last 1"), ok());
-    assert!(events.upto("last")[0].0 >= first.parse().unwrap());
+    assert!(events.read_until("last")[0].0 >= first.parse().unwrap());
     let (_server, client) = start(&[]);
-    let none = client.ask("GET /v1/changes");
+    let none = client.request("GET /v1/changes");
     assert_eq!(none.status, 400);
     assert!(none.text().contains("change-feed-size"), "{}", none.text());
 }

@@ -10,7 +10,7 @@ use crate::kit::ok;
 #[ignore = "for --long: it needs a browser"]
 fn every_view_opens_in_chromium() {
     let (server, client) = start(&[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     for line in [
         "HSET user:1 name ada town <script>window.stolen=1</script>",
         "RPUSH queue first second",
@@ -26,25 +26,25 @@ fn every_view_opens_in_chromium() {
     assert_eq!(wire.call(&[&b"SET"[..], b"\xff\0", b"binary"]), ok());
     assert_eq!(wire.run("CLIENT SETNAME watcher"), ok());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/http/console.js");
-    let pictures = std::env::var("QUORATE_PICTURES").ok();
+    let screenshot_dir = std::env::var("QUORATE_PICTURES").ok();
     let mut args = vec![
         script.display().to_string(),
         format!("http://127.0.0.1:{}", client.port),
     ];
-    args.extend(pictures);
+    args.extend(screenshot_dir);
     run(Path::new("node"), &args, None);
 }
 
 #[test]
-fn the_page_needs_nothing_from_elsewhere() {
+fn the_page_loads_no_external_resources() {
     let (_server, client) = start(&[]);
-    let answer = client.ask("GET /");
-    let page = answer.text();
+    let response = client.request("GET /");
+    let page = response.text();
     assert_eq!(
-        (answer.status, answer.header("content-type")),
+        (response.status, response.header("content-type")),
         (200, "text/html; charset=utf-8")
     );
-    let policy = answer.header("content-security-policy");
+    let policy = response.header("content-security-policy");
     assert!(
         policy.starts_with("default-src 'none'; connect-src 'self';"),
         "{policy}"
@@ -59,7 +59,7 @@ fn the_page_needs_nothing_from_elsewhere() {
     assert_eq!(page.matches(&format!("nonce=\"{nonce}\"")).count(), 2);
     assert!(!page.contains("NONCE") && !page.contains("src=") && page.contains("views.cluster"));
     assert_ne!(
-        client.ask("GET /").header("content-security-policy"),
+        client.request("GET /").header("content-security-policy"),
         policy
     );
 }

@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::changes::Events;
-use super::{Answer, Client};
+use super::{Client, HttpResponse};
 use crate::clients::split::{await_groups, split};
 use crate::kit::{Cluster, command, eventually, free_port, ok};
 
 /// What is added to log indexes in the feed of the new group.
-const NEW_GROUP: u64 = 8192 * 10u64.pow(15);
+const NEW_GROUP_OFFSET: u64 = 8192 * 10u64.pow(15);
 
 /// A node and its learner.
 struct Pair {
@@ -18,8 +18,9 @@ struct Pair {
 
 impl Pair {
     fn new(cores: [usize; 2]) -> Pair {
-        let cluster = Cluster::together(2, 1, &["--change-feed-size", "1mb"]).with_cores(&cores);
-        let clients = [0, 1].map(|node| Client::beside(&cluster.entrance(node), free_port()));
+        let cluster = Cluster::on_loopback(2, 1, &["--change-feed-size", "1mb"]).with_cores(&cores);
+        let clients =
+            [0, 1].map(|node| Client::in_namespace_of(&cluster.endpoint(node), free_port()));
         let mut pair = Pair { cluster, clients };
         pair.start(0);
         pair.start(1);
@@ -36,29 +37,29 @@ impl Pair {
         self.cluster.start(node, &args);
         self.cluster.await_some("it serves", |cluster| {
             cluster
-                .ask(node, "DBSIZE")
+                .try_run(node, "DBSIZE")
                 .filter(|reply| !reply.is_error(""))
         });
     }
 
     fn set(&self, key: &str) {
-        assert_eq!(self.cluster.ask(0, &format!("SET {key} 1")), Some(ok()));
+        assert_eq!(self.cluster.try_run(0, &format!("SET {key} 1")), Some(ok()));
     }
 
     fn feed(&self, node: usize, from: u64) -> Events {
-        Events::of(&self.clients[node], &format!("/v1/changes?from={from}"))
+        Events::open(&self.clients[node], &format!("/v1/changes?from={from}"))
     }
 
-    fn resume(&self, node: usize, seen: u64) -> Answer {
-        let client = self.clients[node].with("Last-Event-ID", &seen.to_string());
-        Answer::head(&mut client.send("GET /v1/changes", b"")).unwrap()
+    fn resume(&self, node: usize, seen: u64) -> HttpResponse {
+        let client = self.clients[node].with_header("Last-Event-ID", &seen.to_string());
+        HttpResponse::head(&mut client.send("GET /v1/changes", b"")).unwrap()
     }
 }
 
 /// Checks that the next event is this change, and returns its id.
 fn expect(events: &mut Events, event: &str, key: Option<&str>) -> u64 {
     let (_, id, data) = events.next();
-    let index: Value = match id > NEW_GROUP {
+    let index: Value = match id > NEW_GROUP_OFFSET {
         true => id.to_string().into(),
         false => id.into(),
     };
@@ -71,12 +72,12 @@ fn expect(events: &mut Events, event: &str, key: Option<&str>) -> u64 {
 fn key_lists_and_feed_readers_count_against_a_split_but_the_console_does_not() {
     let pair = Pair::new([2, 1]);
     let counted = || pair.cluster.info(0, "cluster", "cluster_pergroup_commands");
-    let console = pair.clients[0].with("Quorate-Console", "1");
-    assert_eq!(console.ask("GET /v1/keys").status, 200);
+    let console = pair.clients[0].with_header("Quorate-Console", "1");
+    assert_eq!(console.request("GET /v1/keys").status, 200);
     assert_eq!(counted(), "");
     let _feed = pair.feed(0, 0);
     assert_eq!(counted(), "change-feed");
-    assert_eq!(pair.clients[0].ask("GET /v1/keys").status, 200);
+    assert_eq!(pair.clients[0].request("GET /v1/keys").status, 200);
     assert_eq!(counted(), "change-feed,scan");
 }
 
@@ -84,36 +85,40 @@ fn key_lists_and_feed_readers_count_against_a_split_but_the_console_does_not() {
 fn keys_are_forwarded_and_metrics_cover_all_groups() {
     let mut pair = Pair::new([1, 1]);
     let [old, new] = pair.clients.clone();
-    let created = old.ask_with("PUT /v1/keys/foo", b"one");
+    let created = old.request_with_body("PUT /v1/keys/foo", b"one");
     let first = created.header("etag");
     split(&pair.cluster, 1);
     for client in [&old, &new] {
-        let read = client.ask("GET /v1/keys/foo");
+        let read = client.request("GET /v1/keys/foo");
         assert_eq!((&read.text()[..], read.header("etag")), ("one", first));
     }
     let put = |tag: &str| {
-        old.with("If-Match", tag)
-            .ask_with("PUT /v1/keys/foo?ttl=900", b"two")
+        old.with_header("If-Match", tag)
+            .request_with_body("PUT /v1/keys/foo?ttl=900", b"two")
     };
     let written = put(first);
     assert_eq!(written.status, 204, "{}", written.text());
     assert_eq!(put(first).status, 412);
     let second = written.header("etag");
     assert_eq!(
-        new.with("If-None-Match", second)
-            .ask("GET /v1/keys/foo")
+        new.with_header("If-None-Match", second)
+            .request("GET /v1/keys/foo")
             .status,
         304
     );
-    assert!(!old.ask("GET /v1/keys/foo").header("quorate-ttl").is_empty());
+    assert!(
+        !old.request("GET /v1/keys/foo")
+            .header("quorate-ttl")
+            .is_empty()
+    );
     assert_eq!(
-        new.with("If-None-Match", "*")
-            .ask_with("PUT /v1/keys/bar", b"1")
+        new.with_header("If-None-Match", "*")
+            .request_with_body("PUT /v1/keys/bar", b"1")
             .status,
         201
     );
     assert_eq!(
-        new.ask("GET /v1/keys?count=1000").json()["keys"],
+        new.request("GET /v1/keys?count=1000").json()["keys"],
         json!(["foo"])
     );
 
@@ -138,7 +143,7 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
     let await_metrics = |lines: &[&str]| {
         for line in lines {
             eventually(line, || {
-                old.ask("GET /metrics")
+                old.request("GET /metrics")
                     .text()
                     .lines()
                     .any(|one| one == *line)
@@ -153,8 +158,8 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
         "quorate_group_keys{group=\"8192\"} 1",
     ]);
     assert_eq!(
-        old.with("If-Match", second)
-            .ask("DELETE /v1/keys/foo")
+        old.with_header("If-Match", second)
+            .request("DELETE /v1/keys/foo")
             .status,
         204
     );
@@ -166,8 +171,8 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
         "redis_cluster_slots_fail 8192",
     ]);
     assert_eq!(old.probe("/readyz").status, 200);
-    assert_eq!(old.ask("GET /v1/keys/bar").status, 200);
-    let down = old.ask("GET /v1/keys/foo");
+    assert_eq!(old.request("GET /v1/keys/bar").status, 200);
+    let down = old.request("GET /v1/keys/foo");
     assert_eq!(down.status, 503, "{}", down.text());
 }
 
@@ -183,9 +188,9 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
     });
     assert_eq!(at, same);
     let forked = expect(&mut new, "group:8192", None);
-    assert!(forked > NEW_GROUP + at);
+    assert!(forked > NEW_GROUP_OFFSET + at);
     let (mut in_old, mut in_new) = (0, 0);
-    while in_old <= forked - NEW_GROUP {
+    while in_old <= forked - NEW_GROUP_OFFSET {
         pair.set("bar");
         pair.set("foo");
         in_old = expect(&mut old, "set", Some("bar"));
@@ -193,11 +198,11 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
     }
 
     // The new group's node as it runs, after a replay of the split, and from a checkpoint.
-    for life in 0..3 {
-        if life == 2 {
-            assert_eq!(pair.cluster.ask(1, "SAVE"), Some(ok()));
+    for round in 0..3 {
+        if round == 2 {
+            assert_eq!(pair.cluster.try_run(1, "SAVE"), Some(ok()));
         }
-        if life > 0 {
+        if round > 0 {
             pair.cluster.stop(1);
             pair.start(1);
             await_groups(&pair.cluster, 2);
@@ -238,5 +243,5 @@ fn the_feed_shows_a_split_while_clients_are_blocked() {
     pair.set("foo");
     let at = expect(&mut old, "split:8192", None);
     assert_eq!(expect(&mut new, "split:8192", None), at);
-    assert!(expect(&mut new, "group:8192", None) > NEW_GROUP + at);
+    assert!(expect(&mut new, "group:8192", None) > NEW_GROUP_OFFSET + at);
 }

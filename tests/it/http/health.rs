@@ -6,7 +6,7 @@ use super::{Client, start};
 use crate::kit::{Cluster, bulk, eventually, free_port, ok};
 
 #[test]
-fn a_node_alone_is_ready() {
+fn a_standalone_node_is_ready() {
     // The probe's own commands are disabled for clients.
     let renames = ["config", "dbsize"].map(|name| ["--rename-command", name, ""]);
     let (_server, client) = start(renames.as_flattened());
@@ -16,20 +16,20 @@ fn a_node_alone_is_ready() {
         "/readyz?leader",
         "/readyz?linearizable=true&leader",
     ] {
-        let answer = client.probe(path);
+        let response = client.probe(path);
         assert_eq!(
-            (answer.status, answer.text()),
+            (response.status, response.text()),
             (200, "ok\n".into()),
             "{path}"
         );
     }
-    assert_eq!(client.ask("GET /readyz?x").status, 400);
-    assert_eq!(client.ask("POST /healthz").status, 405);
+    assert_eq!(client.request("GET /readyz?x").status, 400);
+    assert_eq!(client.request("POST /healthz").status, 405);
 }
 
 #[test]
-fn a_cluster_tells_who_leads_and_who_is_cut_off() {
-    let mut cluster = Cluster::together(3, 1, &["--follower-mode", "redirect"]);
+fn probes_report_leadership_and_quorum_loss() {
+    let mut cluster = Cluster::on_loopback(3, 1, &["--follower-mode", "redirect"]);
     let peers = cluster.peers(3);
     let ports = [17_101, 17_102, 17_103];
     for (node, port) in ports.iter().enumerate() {
@@ -49,53 +49,58 @@ fn a_cluster_tells_who_leads_and_who_is_cut_off() {
     cluster.wait_for_all(3);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
-    let client = |node: usize| Client::beside(&cluster.entrance(node), ports[node]);
+    let client = |node: usize| Client::in_namespace_of(&cluster.endpoint(node), ports[node]);
     eventually("the leader says so", || {
-        client(leader).ask("GET /readyz?leader").status == 200
+        client(leader).request("GET /readyz?leader").status == 200
     });
     // The probes read a view of the cluster that is published once per tick.
     eventually("the follower is ready", || {
-        client(follower).ask("GET /readyz").status == 200
+        client(follower).request("GET /readyz").status == 200
     });
-    let refused = client(follower).ask("GET /readyz?leader");
+    let refused = client(follower).request("GET /readyz?leader");
     assert_eq!(
         (refused.status, refused.text()),
         (503, "not the leader: a follower\n".into())
     );
     assert_eq!(client(follower).probe("/readyz?linearizable").status, 200);
 
-    let moved = client(follower).ask_with("PUT /v1/keys/a", b"1");
+    let moved = client(follower).request_with_body("PUT /v1/keys/a", b"1");
     assert_eq!(
         (moved.status, moved.json()["code"].clone()),
         (421, json!("MOVED"))
     );
     assert_eq!(moved.header("quorate-leader"), cluster.address(leader));
-    assert_eq!(client(leader).ask_with("PUT /v1/keys/a", b"1").status, 201);
+    assert_eq!(
+        client(leader)
+            .request_with_body("PUT /v1/keys/a", b"1")
+            .status,
+        201
+    );
 
     let stale = "GET /v1/keys/a?consistency=stale";
     eventually("the follower has it", || {
-        client(follower).ask(stale).text() == "1"
+        client(follower).request(stale).text() == "1"
     });
     for node in (0..3).filter(|node| *node != follower) {
         cluster.kill(node);
     }
-    let client = Client::beside(&cluster.entrance(follower), ports[follower]);
+    let client = Client::in_namespace_of(&cluster.endpoint(follower), ports[follower]);
     eventually("it is not ready", || {
-        client.ask("GET /readyz").status == 503
+        client.request("GET /readyz").status == 503
     });
-    assert_eq!(client.ask("GET /healthz").status, 200);
-    let refused = client.ask_with("PUT /v1/keys/a", b"2");
+    assert_eq!(client.request("GET /healthz").status, 200);
+    let refused = client.request_with_body("PUT /v1/keys/a", b"2");
     assert_eq!((refused.status, refused.header("retry-after")), (503, "1"));
-    assert_eq!(client.ask(stale).text(), "1");
+    assert_eq!(client.request(stale).text(), "1");
 }
 
 #[test]
 fn a_restarted_node_is_ready_only_once_its_eventual_databases_are_loaded() {
     let mut cluster = Cluster::of_three(&[]);
     let (mut writer, follower) = (cluster.connect(cluster.leader()), cluster.follower());
-    assert_eq!(writer.ask("CONFIG SET eventual-databases 15"), ok());
-    assert_eq!(writer.ask("SELECT 15"), ok());
-    eventually("the database serves", || writer.ask("SET k v") == ok());
+    assert_eq!(writer.run("CONFIG SET eventual-databases 15"), ok());
+    assert_eq!(writer.run("SELECT 15"), ok());
+    eventually("the database serves", || writer.run("SET k v") == ok());
     // Enough for the initial sync to take longer than catching up with the log.
     let fill = (0..5000).map(|key| format!("SET {key} {key:0200}"));
     writer.pipeline(&fill.collect::<Vec<_>>()).unwrap();
@@ -103,8 +108,10 @@ fn a_restarted_node_is_ready_only_once_its_eventual_databases_are_loaded() {
     let port = free_port();
     cluster.start(follower, &["--http-port", &port.to_string()]);
     let mut reader = cluster.connect(follower);
-    let client = Client::beside(&cluster.entrance(follower), port);
-    eventually("it is ready", || client.ask("GET /readyz").status == 200);
+    let client = Client::in_namespace_of(&cluster.endpoint(follower), port);
+    eventually("it is ready", || {
+        client.request("GET /readyz").status == 200
+    });
     let replies = reader.pipeline(&["SELECT 15", "GET k"]).unwrap();
     assert_eq!(replies, [ok(), bulk("v")]);
 }

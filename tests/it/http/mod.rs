@@ -1,15 +1,15 @@
 //! The HTTP side, as programs, monitors and browsers meet it.
 
 mod api;
+mod auth;
+mod bad_requests;
 mod changes;
 mod console;
-mod described;
-mod door;
-mod garbage;
 mod groups;
 mod health;
-mod measured;
+mod metrics;
 mod numbers;
+mod openapi;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -18,7 +18,7 @@ use serde_json::Value;
 
 pub use changes::Events;
 
-use crate::kit::{Entrance, PATIENCE, Server, free_port};
+use crate::kit::{NodeEndpoint, Server, TEST_TIMEOUT, free_port};
 
 /// A server that speaks HTTP besides, and where.
 pub fn start(args: &[&str]) -> (Server, Client) {
@@ -34,14 +34,14 @@ pub fn start(args: &[&str]) -> (Server, Client) {
 pub struct Client {
     pub port: u16,
     /// Beside this node, where that is elsewhere.
-    entrance: Option<Entrance>,
+    endpoint: Option<NodeEndpoint>,
     /// Sent with every request.
     headers: Vec<(String, String)>,
 }
 
 /// What came back.
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
@@ -51,33 +51,33 @@ impl Client {
     pub fn at(port: u16) -> Client {
         Client {
             port,
-            entrance: None,
+            endpoint: None,
             headers: Vec::new(),
         }
     }
 
-    pub fn beside(entrance: &Entrance, port: u16) -> Client {
+    pub fn in_namespace_of(endpoint: &NodeEndpoint, port: u16) -> Client {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         Client {
-            entrance: Some(entrance.at(address)),
+            endpoint: Some(endpoint.at(address)),
             ..Client::at(port)
         }
     }
 
     /// The same that sends this with each request.
-    pub fn with(&self, name: &str, value: &str) -> Client {
+    pub fn with_header(&self, name: &str, value: &str) -> Client {
         let mut client = self.clone();
         client.headers.push((name.into(), value.into()));
         client
     }
 
     pub fn connect(&self) -> TcpStream {
-        let stream = match &self.entrance {
-            Some(entrance) => entrance.stream(),
+        let stream = match &self.endpoint {
+            Some(endpoint) => endpoint.stream(),
             None => TcpStream::connect(("127.0.0.1", self.port)),
         };
         let stream = stream.expect("the node speaks HTTP");
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         stream
     }
 
@@ -102,31 +102,32 @@ impl Client {
         BufReader::new(stream)
     }
 
-    pub fn ask(&self, line: &str) -> Answer {
-        self.ask_with(line, b"")
+    pub fn request(&self, line: &str) -> HttpResponse {
+        self.request_with_body(line, b"")
     }
 
     /// Asks a readiness route, and again if a busy machine has let its probe time out.
-    pub fn probe(&self, path: &str) -> Answer {
-        let mut answers = (0..30).map(|_| self.ask(&format!("GET {path}")));
-        let answer = answers.find(|answer| !answer.text().contains("the probe read timed out"));
-        answer.expect("a probe within its timeout")
+    pub fn probe(&self, path: &str) -> HttpResponse {
+        let mut responses = (0..30).map(|_| self.request(&format!("GET {path}")));
+        let response =
+            responses.find(|response| !response.text().contains("the probe read timed out"));
+        response.expect("a probe within its timeout")
     }
 
-    pub fn ask_with(&self, line: &str, body: &[u8]) -> Answer {
-        Answer::read(&mut self.send(line, body)).expect("an answer")
+    pub fn request_with_body(&self, line: &str, body: &[u8]) -> HttpResponse {
+        HttpResponse::read(&mut self.send(line, body)).expect("an answer")
     }
 
     /// Has commands carried out.
-    pub fn command(&self, path: &str, body: &str) -> Answer {
-        let client = self.with("Content-Type", "application/json");
-        client.ask_with(&format!("POST /v1/command{path}"), body.as_bytes())
+    pub fn command(&self, path: &str, body: &str) -> HttpResponse {
+        let client = self.with_header("Content-Type", "application/json");
+        client.request_with_body(&format!("POST /v1/command{path}"), body.as_bytes())
     }
 }
 
-impl Answer {
+impl HttpResponse {
     /// The head; the body is left.
-    pub fn head(from: &mut impl BufRead) -> Option<Answer> {
+    pub fn head(from: &mut impl BufRead) -> Option<HttpResponse> {
         let mut line = String::new();
         from.read_line(&mut line).ok()?;
         let status = line.split(' ').nth(1)?.parse().ok()?;
@@ -139,17 +140,17 @@ impl Answer {
                 None => break,
             }
         }
-        Some(Answer {
+        Some(HttpResponse {
             status,
             headers,
             body: Vec::new(),
         })
     }
 
-    pub fn read(from: &mut impl BufRead) -> Option<Answer> {
-        let mut answer = Answer::head(from)?;
-        from.read_to_end(&mut answer.body).ok()?;
-        Some(answer)
+    pub fn read(from: &mut impl BufRead) -> Option<HttpResponse> {
+        let mut response = HttpResponse::head(from)?;
+        from.read_to_end(&mut response.body).ok()?;
+        Some(response)
     }
 
     pub fn header(&self, name: &str) -> &str {

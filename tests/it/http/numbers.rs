@@ -18,7 +18,7 @@ fn arguments_are_stored_as_written() {
         r#"[["RPUSH","5\\","\"6",{{"base64":7,"base64":"OA=="}}],["RPUSH","list",{list}]]"#
     );
     assert_eq!(client.command("", &body).status, 200);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     assert_eq!(wire.run("LRANGE list 0 -1").elements(), numbers.map(bulk));
     assert_eq!(
         wire.run("LRANGE 5\\ 0 -1").elements(),
@@ -54,13 +54,13 @@ fn replies_keep_their_digits() {
 #[test]
 fn times_and_indexes_are_exact_or_refused() {
     let (server, client) = start(&["--change-feed-size", "1mb"]);
-    let mut wire = server.wire();
-    let mut monitor = server.wire();
+    let mut wire = server.client();
+    let mut monitor = server.client();
     assert_eq!(monitor.run("MONITOR"), ok());
     for (ttl, ms) in [("2.007", "2007"), ("2.0071", "2008")] {
         assert!(
             client
-                .ask_with(&format!("PUT /v1/keys/k?ttl={ttl}"), b"v")
+                .request_with_body(&format!("PUT /v1/keys/k?ttl={ttl}"), b"v")
                 .status
                 < 300
         );
@@ -72,7 +72,7 @@ fn times_and_indexes_are_exact_or_refused() {
     assert_eq!(wire.run("SET k v PXAT 9000000000000000123"), ok());
     let before = wire.run("PTTL k").int();
     let header = client
-        .ask("GET /v1/keys/k")
+        .request("GET /v1/keys/k")
         .header("quorate-ttl")
         .replace('.', "");
     let after = wire.run("PTTL k").int();
@@ -84,10 +84,10 @@ fn times_and_indexes_are_exact_or_refused() {
     let too_large = "18446744073709551616";
     assert_eq!(
         client
-            .ask(&format!("GET /v1/changes?from={too_large}"))
+            .request(&format!("GET /v1/changes?from={too_large}"))
             .status,
         400
     );
-    let resuming = client.with("Last-Event-ID", too_large);
-    assert_eq!(resuming.ask("GET /v1/changes").status, 400);
+    let resuming = client.with_header("Last-Event-ID", too_large);
+    assert_eq!(resuming.request("GET /v1/changes").status, 400);
 }

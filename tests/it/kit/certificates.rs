@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 
-use super::PATIENCE;
+use super::TEST_TIMEOUT;
 
 /// An authority with what it signed: `ca.pem`, and `server` and `client`, each with `.pem` and `.key`.
 pub struct Certificates {
@@ -29,11 +29,11 @@ impl Certificates {
         let key = rcgen::KeyPair::generate().expect("a key");
         let issuer = rcgen::CertifiedIssuer::self_signed(params, key).expect("an authority");
         let folder = tempfile::tempdir().expect("a folder");
-        let found = Certificates { folder, issuer };
-        fs::write(found.path("ca.pem"), found.issuer.pem()).expect("a file");
-        found.write("server");
-        found.write("client");
-        found
+        let certificates = Certificates { folder, issuer };
+        fs::write(certificates.path("ca.pem"), certificates.issuer.pem()).expect("a file");
+        certificates.write("server");
+        certificates.write("client");
+        certificates
     }
 
     /// Writes a certificate with its key, or others in their place.
@@ -53,12 +53,12 @@ impl Certificates {
     /// What a server is started with to encrypt at this port.
     pub fn arguments(&self, port: u16) -> Vec<String> {
         let (certificate, key) = (self.path("server.pem"), self.path("server.key"));
-        let (port, authority) = (port.to_string(), self.path("ca.pem"));
+        let (port, ca) = (port.to_string(), self.path("ca.pem"));
         let pairs = [
             ("--tls-port", port),
             ("--tls-cert-file", certificate),
             ("--tls-key-file", key),
-            ("--tls-ca-cert-file", authority),
+            ("--tls-ca-cert-file", ca),
         ];
         let words = pairs.map(|(name, value)| [name.to_string(), value]);
         words.into_iter().flatten().collect()
@@ -68,38 +68,40 @@ impl Certificates {
     pub fn client(&self) -> Arc<ClientConfig> {
         let read =
             |name: &str| CertificateDer::from_pem_file(self.path(name)).expect("a certificate");
-        let mut authorities = RootCertStore::empty();
-        authorities.add(read("ca.pem")).expect("an authority");
+        let mut roots = RootCertStore::empty();
+        roots.add(read("ca.pem")).expect("an authority");
         let key = PrivateKeyDer::from_pem_file(self.path("client.key")).expect("a key");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
-            .with_root_certificates(authorities)
+            .with_root_certificates(roots)
             .with_client_auth_cert(vec![read("client.pem")], key);
         config.expect("a client").into()
     }
 }
 
 /// An encrypted connection.
-pub struct Secured(BufReader<StreamOwned<ClientConnection, TcpStream>>);
+pub struct TlsConnection(BufReader<StreamOwned<ClientConnection, TcpStream>>);
 
-impl Secured {
+impl TlsConnection {
     /// Connects, and says hello to TLS.
     ///
     /// # Panics
     /// Where nobody accepts.
-    pub fn connect(client: &Arc<ClientConfig>, port: u16) -> Secured {
+    pub fn connect(client: &Arc<ClientConfig>, port: u16) -> TlsConnection {
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("the server accepts");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        socket
+            .set_read_timeout(Some(TEST_TIMEOUT))
+            .expect("a timeout");
         socket.set_nodelay(true).expect("a socket");
         let name = ServerName::try_from("127.0.0.1").expect("a name");
         let connection = ClientConnection::new(client.clone(), name).expect("a connection");
-        Secured(BufReader::new(StreamOwned::new(connection, socket)))
+        TlsConnection(BufReader::new(StreamOwned::new(connection, socket)))
     }
 
     /// Sends a request and reads the first line of its reply; `None` when the server ends the connection.
-    pub fn ask(&mut self, request: &str) -> Option<String> {
+    pub fn run(&mut self, request: &str) -> Option<String> {
         let stream = self.0.get_mut();
         stream.write_all(format!("{request}\r\n").as_bytes()).ok()?;
         self.line()
@@ -114,12 +116,12 @@ impl Secured {
 
     /// The server's certificate.
     pub fn certificate(&self) -> Vec<u8> {
-        let shown = self.0.get_ref().conn.peer_certificates();
-        shown.expect("a certificate")[0].to_vec()
+        let chain = self.0.get_ref().conn.peer_certificates();
+        chain.expect("a certificate")[0].to_vec()
     }
 
     /// Whether the server ends the connection as TLS wants it: with a last word.
-    pub fn ends_cleanly(&mut self) -> bool {
+    pub fn closes_cleanly(&mut self) -> bool {
         let mut rest = Vec::new();
         std::io::Read::read_to_end(&mut self.0, &mut rest).is_ok() && rest.is_empty()
     }
@@ -131,8 +133,8 @@ pub fn thread_times(process: u32) -> Vec<(String, u64)> {
     let tasks = tasks.flatten().filter_map(|task| {
         let read = |name: &str| fs::read_to_string(Path::join(&task.path(), name)).ok();
         let (name, times) = (read("comm")?, read("schedstat")?);
-        let taken = times.split(' ').next()?.parse().ok()?;
-        Some((name.trim().to_string(), taken))
+        let cpu_ns = times.split(' ').next()?.parse().ok()?;
+        Some((name.trim().to_string(), cpu_ns))
     });
     tasks.collect()
 }

@@ -14,37 +14,37 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::network::{Namespace, Network, host};
-use super::{Connection, Ended, Node, PATIENCE, Value, field};
+use super::{Connection, Node, NodeExit, TEST_TIMEOUT, Value, field};
 
 /// Small files, so that a node that was away for a while needs a checkpoint.
-pub const SMALL: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
+pub const SMALL_LOG: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
 
 /// Port of the first node, in a namespace of its own.
 const PORT: u16 = 7001;
 
 /// Where the clients of a node reach it: beside it.
 #[derive(Clone)]
-pub struct Entrance {
+pub struct NodeEndpoint {
     namespace: Option<Arc<Namespace>>,
     address: SocketAddr,
 }
 
-impl Entrance {
+impl NodeEndpoint {
     /// # Errors
     /// When nobody accepts.
-    pub fn open(&self, patience: Duration) -> io::Result<Connection> {
-        Connection::over(self.stream()?, patience)
+    pub fn open(&self, timeout: Duration) -> io::Result<Connection> {
+        Connection::from_stream(self.stream()?, timeout)
     }
 
     /// # Errors
     /// When nobody accepts.
     pub fn stream(&self) -> io::Result<TcpStream> {
-        self.inside(|| TcpStream::connect_timeout(&self.address, Duration::from_secs(1)))
+        self.in_namespace(|| TcpStream::connect_timeout(&self.address, Duration::from_secs(1)))
     }
 
     /// Another address beside the node.
-    pub fn at(&self, address: SocketAddr) -> Entrance {
-        Entrance {
+    pub fn at(&self, address: SocketAddr) -> NodeEndpoint {
+        NodeEndpoint {
             namespace: self.namespace.clone(),
             address,
         }
@@ -52,19 +52,19 @@ impl Entrance {
 
     /// Listens on a free port beside the node.
     pub fn listen(&self) -> TcpListener {
-        self.inside(|| TcpListener::bind(("127.0.0.1", 0)))
+        self.in_namespace(|| TcpListener::bind(("127.0.0.1", 0)))
             .expect("a free port")
     }
 
-    fn inside<T>(&self, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    fn in_namespace<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match &self.namespace {
-            Some(namespace) => namespace.inside(act),
-            None => act(),
+            Some(namespace) => namespace.inside(action),
+            None => action(),
         }
     }
 }
 
-struct Seat {
+struct Member {
     host: String,
     port: u16,
     namespace: Option<Arc<Namespace>>,
@@ -75,46 +75,46 @@ struct Seat {
 
 /// The nodes, by number from 0 on.
 pub struct Cluster {
-    seats: Vec<Seat>,
+    members: Vec<Member>,
     network: Option<Network>,
     program: PathBuf,
-    variable: Option<(&'static str, &'static str)>,
+    env_var: Option<(&'static str, &'static str)>,
     args: Vec<String>,
-    home: Option<tempfile::TempDir>,
+    root: Option<tempfile::TempDir>,
 }
 
 impl Cluster {
     /// Room for nodes that share a loopback.
-    pub fn together(count: usize, cores: usize, args: &[&str]) -> Cluster {
-        let namespace = match Namespace::make() {
+    pub fn on_loopback(count: usize, cores: usize, args: &[&str]) -> Cluster {
+        let namespace = match Namespace::create() {
             Ok(namespace) => Some(Arc::new(namespace)),
             Err(error) => {
                 eprintln!("on the machine's loopback: no network namespace: {error}");
                 None
             }
         };
-        let place = |node: usize| match &namespace {
+        let port_of = |node: usize| match &namespace {
             Some(_) => PORT + node as u16,
             None => super::free_port(),
         };
-        let seats = (0..count).map(|node| ("127.0.0.1".into(), place(node), namespace.clone()));
-        Cluster::of(seats.collect(), None, cores, args)
+        let members = (0..count).map(|node| ("127.0.0.1".into(), port_of(node), namespace.clone()));
+        Cluster::of(members.collect(), None, cores, args)
     }
 
     /// Three nodes that share a loopback, begun, with one core each.
     pub fn of_three(args: &[&str]) -> Cluster {
-        let mut cluster = Cluster::together(3, 1, args);
-        cluster.begin(3);
+        let mut cluster = Cluster::on_loopback(3, 1, args);
+        cluster.bootstrap(3);
         cluster
     }
 
     /// Room for nodes with a network between them that can be cut; none where that cannot be made.
-    pub fn apart(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
-        match Network::make(count) {
+    pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
+        match Network::create(count) {
             Ok(network) => {
-                let seat = |node| (host(node), PORT, Some(network.namespace(node)));
-                let seats = (0..count).map(seat).collect();
-                Some(Cluster::of(seats, Some(network), cores, args))
+                let member = |node| (host(node), PORT, Some(network.namespace(node)));
+                let members = (0..count).map(member).collect();
+                Some(Cluster::of(members, Some(network), cores, args))
             }
             Err(error) => {
                 super::skip(&format!("cannot create a network namespace: {error}"));
@@ -124,35 +124,35 @@ impl Cluster {
     }
 
     fn of(
-        seats: Vec<(String, u16, Option<Arc<Namespace>>)>,
+        members: Vec<(String, u16, Option<Arc<Namespace>>)>,
         network: Option<Network>,
         cores: usize,
         args: &[&str],
     ) -> Cluster {
-        let home = tempfile::tempdir().expect("a directory");
-        let seats = seats.into_iter().enumerate();
-        let seats = seats.map(|(number, (host, port, namespace))| Seat {
+        let root = tempfile::tempdir().expect("a directory");
+        let members = members.into_iter().enumerate();
+        let members = members.map(|(number, (host, port, namespace))| Member {
             host,
             port,
             namespace,
             node: None,
-            directory: home.path().join(format!("node{number}")),
+            directory: root.path().join(format!("node{number}")),
             cores,
         });
         Cluster {
-            seats: seats.collect(),
+            members: members.collect(),
             network,
             program: super::program().into(),
-            variable: None,
+            env_var: None,
             args: args.iter().map(ToString::to_string).collect(),
-            home: Some(home),
+            root: Some(root),
         }
     }
 
     /// Gives each node its own number of cores.
     pub fn with_cores(mut self, cores: &[usize]) -> Cluster {
-        for (seat, cores) in self.seats.iter_mut().zip(cores) {
-            seat.cores = *cores;
+        for (member, cores) in self.members.iter_mut().zip(cores) {
+            member.cores = *cores;
         }
         self
     }
@@ -163,12 +163,12 @@ impl Cluster {
     }
 
     /// Nodes have this in their environment from their next start on.
-    pub fn set_variable(&mut self, variable: Option<(&'static str, &'static str)>) {
-        self.variable = variable;
+    pub fn set_env_var(&mut self, env_var: Option<(&'static str, &'static str)>) {
+        self.env_var = env_var;
     }
 
     pub fn count(&self) -> usize {
-        self.seats.len()
+        self.members.len()
     }
 
     /// The network between the nodes.
@@ -180,7 +180,7 @@ impl Cluster {
     }
 
     pub fn address(&self, node: usize) -> String {
-        format!("{}:{}", self.seats[node].host, self.seats[node].port)
+        format!("{}:{}", self.members[node].host, self.members[node].port)
     }
 
     /// The addresses of the first `count` nodes, as `--cluster-peers` has them.
@@ -189,16 +189,16 @@ impl Cluster {
         peers.join(",")
     }
 
-    pub fn entrance(&self, node: usize) -> Entrance {
-        let seat = &self.seats[node];
-        Entrance {
-            namespace: seat.namespace.clone(),
-            address: SocketAddr::from(([127, 0, 0, 1], seat.port)),
+    pub fn endpoint(&self, node: usize) -> NodeEndpoint {
+        let member = &self.members[node];
+        NodeEndpoint {
+            namespace: member.namespace.clone(),
+            address: SocketAddr::from(([127, 0, 0, 1], member.port)),
         }
     }
 
     /// Starts the first `count` nodes as a cluster, and waits until all serve.
-    pub fn begin(&mut self, count: usize) {
+    pub fn bootstrap(&mut self, count: usize) {
         let (peers, expected) = (self.peers(count), count.to_string());
         for node in 0..count {
             self.start(node, &["--cluster-peers", &peers, "--expect", &expected]);
@@ -208,76 +208,76 @@ impl Cluster {
 
     /// Starts a node on what it has, with `args` behind those of all.
     pub fn start(&mut self, node: usize, args: &[&str]) {
-        self.start_with(node, args, self.variable);
+        self.start_with(node, args, self.env_var);
     }
 
     /// As [`Cluster::start`], with a variable in its environment.
-    pub fn start_with(&mut self, node: usize, args: &[&str], variable: Option<(&str, &str)>) {
-        let cores = self.seats[node].cores.to_string();
+    pub fn start_with(&mut self, node: usize, args: &[&str], env_var: Option<(&str, &str)>) {
+        let cores = self.members[node].cores.to_string();
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let core = (node % cpus).to_string();
-        let seat = &mut self.seats[node];
-        assert!(seat.node.is_none(), "node {node} runs");
+        let member = &mut self.members[node];
+        assert!(member.node.is_none(), "node {node} runs");
         let mut all = vec!["--cores", &cores];
         if self.network.is_some() {
             // Peers come from elsewhere, clients from beside it.
-            all.extend(["--bind", &seat.host, "127.0.0.1"]);
+            all.extend(["--bind", &member.host, "127.0.0.1"]);
             all.extend(["--cluster-secret", "of the test"]);
         }
-        if seat.cores == 1 {
+        if member.cores == 1 {
             // Spread over the machine, and in every run alike.
             all.extend(["--core-list", &core]);
         }
         all.extend(self.args.iter().map(String::as_str));
         all.extend(args);
-        await_freed(seat);
-        let entering = seat.namespace.as_ref().map(|one| one.entering());
+        await_ports_free(member);
+        let enter_hook = member.namespace.as_ref().map(|one| one.enter_hook());
         let prepare = |command: &mut Command| {
-            command.envs(variable);
-            if let Some(entering) = entering {
+            command.envs(env_var);
+            if let Some(enter_hook) = enter_hook {
                 // SAFETY: a system call that is allowed between fork and exec.
-                unsafe { command.pre_exec(entering) };
+                unsafe { command.pre_exec(enter_hook) };
             }
         };
-        seat.node = Some(Node::start_at(
+        member.node = Some(Node::start_at(
             &self.program,
-            seat.port,
-            &seat.directory,
+            member.port,
+            &member.directory,
             &all,
             prepare,
         ));
     }
 
     /// Starts a node that ends by itself, and answers how.
-    pub fn run_to_end(&mut self, node: usize, args: &[&str]) -> Ended {
+    pub fn run_to_exit(&mut self, node: usize, args: &[&str]) -> NodeExit {
         self.start(node, args);
-        self.take(node).wait_for_end()
+        self.take(node).wait_for_exit()
     }
 
     /// Runs a program beside a node.
-    pub fn beside(&self, node: usize, command: &mut Command) {
-        if let Some(namespace) = &self.seats[node].namespace {
+    pub fn set_namespace(&self, node: usize, command: &mut Command) {
+        if let Some(namespace) = &self.members[node].namespace {
             // SAFETY: a system call that is allowed between fork and exec.
-            unsafe { command.pre_exec(namespace.entering()) };
+            unsafe { command.pre_exec(namespace.enter_hook()) };
         }
     }
 
     /// The process of a node that runs.
     pub fn process_id(&self, node: usize) -> u32 {
-        let running = self.seats[node].node.as_ref();
+        let running = self.members[node].node.as_ref();
         running.expect("a node that runs").process_id()
     }
 
     pub fn is_running(&self, node: usize) -> bool {
-        self.seats[node].node.is_some()
+        self.members[node].node.is_some()
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
-        self.seats[node].node.as_mut().expect("a node that runs")
+        self.members[node].node.as_mut().expect("a node that runs")
     }
 
     fn take(&mut self, node: usize) -> Node {
-        self.seats[node].node.take().expect("a node that runs")
+        self.members[node].node.take().expect("a node that runs")
     }
 
     /// Ends a node as a power switch for processes does.
@@ -289,8 +289,8 @@ impl Cluster {
     pub fn reboot(&mut self, node: usize) {
         self.kill(node);
         let path = self.directory(node).join("log/mark");
-        let mark = std::fs::read_to_string(&path).expect("the shutdown marker");
-        std::fs::write(path, mark.replace("\nboot ", "\nboot earlier-")).expect("a write");
+        let marker = std::fs::read_to_string(&path).expect("the shutdown marker");
+        std::fs::write(path, marker.replace("\nboot ", "\nboot earlier-")).expect("a write");
     }
 
     /// Stops a node as a service manager does.
@@ -299,10 +299,10 @@ impl Cluster {
     }
 
     /// Waits until a node has ended by itself, which is no clean stop, and has said this.
-    pub fn expect_end(&mut self, node: usize, text: &str) {
-        let ended = self.take(node).wait_for_end();
-        let refused = !ended.status.success() && ended.output.contains(text);
-        assert!(refused, "no refusal:\n{}", ended.output);
+    pub fn expect_failure(&mut self, node: usize, text: &str) {
+        let exit = self.take(node).wait_for_exit();
+        let refused = !exit.status.success() && exit.output.contains(text);
+        assert!(refused, "no refusal:\n{}", exit.output);
     }
 
     /// Halts a node in the midst of whatever it does.
@@ -315,66 +315,70 @@ impl Cluster {
     }
 
     pub fn directory(&self, node: usize) -> &Path {
-        &self.seats[node].directory
+        &self.members[node].directory
     }
 
     /// Gives a node that does not run another directory.
     pub fn move_directory(&mut self, node: usize, to: &Path) {
-        self.seats[node].directory = to.to_path_buf();
+        self.members[node].directory = to.to_path_buf();
     }
 
     /// Gives a node that does not run another port.
     pub fn move_port(&mut self, node: usize) {
-        self.seats[node].port = match &self.seats[node].namespace {
-            Some(_) => self.seats[node].port + 100,
+        self.members[node].port = match &self.members[node].namespace {
+            Some(_) => self.members[node].port + 100,
             None => super::free_port(),
         };
     }
 
     /// Gives each of two nodes that do not run the port of the other one.
     pub fn swap_ports(&mut self, one: usize, other: usize) {
-        let port = self.seats[one].port;
-        self.seats[one].port = std::mem::replace(&mut self.seats[other].port, port);
+        let port = self.members[one].port;
+        self.members[one].port = std::mem::replace(&mut self.members[other].port, port);
     }
 
     /// Takes all data of a node that does not run.
     pub fn wipe(&mut self, node: usize) {
         assert!(!self.is_running(node), "node {node} runs");
-        std::fs::remove_dir_all(&self.seats[node].directory).expect("the data go");
+        std::fs::remove_dir_all(&self.members[node].directory).expect("the data go");
     }
 
     /// What a node wrote so far in this life.
-    pub fn said(&self, node: usize) -> String {
-        let seat = &self.seats[node];
-        seat.node.as_ref().map(Node::output).unwrap_or_default()
+    pub fn output(&self, node: usize) -> String {
+        let member = &self.members[node];
+        member.node.as_ref().map(Node::output).unwrap_or_default()
     }
 
     /// A connection to a node that serves by then.
     pub fn connect(&self, node: usize) -> Connection {
-        let entrance = self.entrance(node);
-        let begun = Instant::now();
+        let endpoint = self.endpoint(node);
+        let started = Instant::now();
         loop {
-            if let Ok(mut connection) = entrance.open(PATIENCE)
+            if let Ok(mut connection) = endpoint.open(TEST_TIMEOUT)
                 && connection.call(&["PING"]).ok() == Some(Value::Simple("PONG".into()))
             {
                 return connection;
             }
-            let late = begun.elapsed() > PATIENCE;
-            assert!(!late, "node {node} does not serve:\n{}", self.said(node));
+            let timed_out = started.elapsed() > TEST_TIMEOUT;
+            assert!(
+                !timed_out,
+                "node {node} does not serve:\n{}",
+                self.output(node)
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Asks a node once, whatever state it is in.
-    pub fn ask(&self, node: usize, line: &str) -> Option<Value> {
-        let mut connection = self.entrance(node).open(Duration::from_secs(10)).ok()?;
+    pub fn try_run(&self, node: usize, line: &str) -> Option<Value> {
+        let mut connection = self.endpoint(node).open(Duration::from_secs(10)).ok()?;
         let words: Vec<&str> = line.split(' ').collect();
         connection.call(&words).ok()
     }
 
     /// A line of INFO; empty where the node does not answer.
     pub fn info(&self, node: usize, section: &str, name: &str) -> String {
-        match self.ask(node, &format!("INFO {section}")) {
+        match self.try_run(node, &format!("INFO {section}")) {
             Some(text @ Value::Bulk(_)) => field(&text.text(), name).unwrap_or_default().into(),
             _ => String::new(),
         }
@@ -401,7 +405,7 @@ impl Cluster {
         self.await_some("a leader", |cluster| {
             let leads = |node: &usize| {
                 // Of one reply: a leader that is replaced meanwhile has a quorum as a follower.
-                let text = cluster.ask(*node, "INFO raft")?.text();
+                let text = cluster.try_run(*node, "INFO raft")?.text();
                 let is = |name, value| field(&text, name) == Some(value);
                 Some(is("raft_role", "leader") && is("raft_has_quorum", "1"))
             };
@@ -421,39 +425,42 @@ impl Cluster {
     pub fn wait_for_all(&self, count: usize) {
         for node in 0..count {
             self.await_some(&format!("node {node} takes writes"), |cluster| {
-                let written = match cluster.ask(node, "SET kit:alive 1") {
+                let written = match cluster.try_run(node, "SET kit:alive 1") {
                     // It knows whom to ask.
                     Some(Value::Error(text)) => text.starts_with("MOVED "),
                     reply => reply == Some(super::ok()),
                 };
                 let voters = cluster.field(node, "raft_voters");
-                let own = cluster.field(node, "raft_node_id");
-                (written && voters.split(',').any(|voter| voter == own)).then_some(())
+                let node_id = cluster.field(node, "raft_node_id");
+                (written && voters.split(',').any(|voter| voter == node_id)).then_some(())
             });
         }
     }
 
     /// Waits until every node knows to which cluster it belongs: one that is removed can come back then.
-    pub fn await_id(&self) {
+    pub fn await_cluster_id(&self) {
         self.await_some("all know their cluster", |cluster| {
             let id_of = |node| cluster.field(node, "raft_cluster_id");
             let first = id_of(0);
-            let all = (1..cluster.seats.len()).all(|node| id_of(node) == first);
+            let all = (1..cluster.members.len()).all(|node| id_of(node) == first);
             (first.bytes().any(|digit| digit != b'0') && all).then_some(())
         });
     }
 
-    /// Waits until `found` finds something.
+    /// Waits until `check` finds something.
     ///
     /// # Panics
-    /// When that takes longer than [`PATIENCE`].
-    pub fn await_some<T>(&self, what: &str, found: impl Fn(&Cluster) -> Option<T>) -> T {
-        let begun = Instant::now();
+    /// When that takes longer than [`TEST_TIMEOUT`].
+    pub fn await_some<T>(&self, what: &str, check: impl Fn(&Cluster) -> Option<T>) -> T {
+        let started = Instant::now();
         loop {
-            if let Some(found) = found(self) {
-                return found;
+            if let Some(check) = check(self) {
+                return check;
             }
-            assert!(begun.elapsed() < PATIENCE, "waited in vain for: {what}");
+            assert!(
+                started.elapsed() < TEST_TIMEOUT,
+                "waited in vain for: {what}"
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -463,7 +470,7 @@ impl Cluster {
         self.await_some("equal digests", |cluster| {
             let digests: Vec<_> = (0..cluster.count())
                 .filter(|node| cluster.is_running(*node))
-                .map(|node| cluster.ask(node, "DEBUG DIGEST"))
+                .map(|node| cluster.try_run(node, "DEBUG DIGEST"))
                 .collect();
             digests
                 .windows(2)
@@ -478,22 +485,22 @@ impl Drop for Cluster {
         if !std::thread::panicking() {
             return;
         }
-        for (number, seat) in self.seats.iter().enumerate() {
-            if let Some(node) = &seat.node {
+        for (number, member) in self.members.iter().enumerate() {
+            if let Some(node) = &member.node {
                 eprintln!("--- what node {number} said ---\n{}", node.output());
             }
         }
-        if let Some(home) = self.home.take() {
-            eprintln!("the files are kept in {}", home.keep().display());
+        if let Some(root) = self.root.take() {
+            eprintln!("the files are kept in {}", root.keep().display());
         }
     }
 }
 
 /// Waits until the kernel has let go of the ports of a node that was killed: rings are taken down
 /// after their process is gone.
-fn await_freed(seat: &Seat) {
-    let is_free = || super::port::is_free(seat.port);
-    super::eventually("the ports are free", || match &seat.namespace {
+fn await_ports_free(member: &Member) {
+    let is_free = || super::port::is_free(member.port);
+    super::eventually("the ports are free", || match &member.namespace {
         Some(namespace) => namespace.inside(|| Ok(is_free())).expect("the namespace"),
         None => is_free(),
     });

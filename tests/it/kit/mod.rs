@@ -6,9 +6,10 @@
 //! - Everything that waits has a deadline.
 
 mod certificates;
+mod client;
 mod cluster;
+mod connection;
 mod forwarder;
-mod link;
 mod network;
 mod node;
 #[path = "../../../src/rt/free_port.rs"]
@@ -21,34 +22,33 @@ mod server;
 mod skip;
 mod value;
 mod volume;
-mod wire;
 
-pub use certificates::{Certificates, Secured, thread_times};
-pub use cluster::{Cluster, Entrance, SMALL};
+pub use certificates::{Certificates, TlsConnection, thread_times};
+pub use client::TestClient;
+pub use cluster::{Cluster, NodeEndpoint, SMALL_LOG};
+pub use connection::Connection;
 pub use forwarder::Forwarder;
-pub use link::Connection;
-pub use network::Way;
-pub use node::{Ended, Node, program, run_to_end, signal};
+pub use network::LinkFaults;
+pub use node::{Node, NodeExit, program, run_to_exit, signal};
 pub use port::{PEER_OFFSET, free_port};
 pub use redis_server::Redis;
 pub use script::Script;
-pub use seed::{Seed, seed_of};
+pub use seed::{SeededRng, seed_from_env};
 pub use server::Server;
 pub use skip::skip;
-pub use value::{Value, bulk, command, encode, error, field, integer, ok, shown};
+pub use value::{Value, bulk, command, encode, error, field, format_reply, integer, ok};
 pub use volume::Volume;
-pub use wire::Wire;
 
 use std::time::{Duration, Instant};
 
 /// Longest that anything is waited for: a debug build on two busy cores.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Numbers of cores that most tests run at: everything on one; four shards beside a Raft core.
 pub const CORES: [usize; 2] = [1, 5];
 
 /// Runs a test at each of [`CORES`].
-pub fn on_each(test: impl Fn(Server)) {
+pub fn for_each_core_count(test: impl Fn(Server)) {
     for cores in CORES {
         test(Server::start(cores, &[]));
     }
@@ -57,11 +57,14 @@ pub fn on_each(test: impl Fn(Server)) {
 /// Waits until `done` answers true.
 ///
 /// # Panics
-/// When that takes longer than [`PATIENCE`].
+/// When that takes longer than [`TEST_TIMEOUT`].
 pub fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain for: {what}");
+        assert!(
+            started.elapsed() < TEST_TIMEOUT,
+            "waited in vain for: {what}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -21,14 +21,14 @@ use std::time::{Duration, Instant};
 const PACKET_BYTES_MAX: usize = 1500;
 
 /// Packets that may be on their way; what comes beyond is lost, as in any switch.
-const UNDER_WAY_MAX: usize = 10_000;
+const IN_FLIGHT_MAX: usize = 10_000;
 
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
 
 /// A network namespace with a loopback of its own.
 pub struct Namespace(File);
 
-fn net_of_thread() -> io::Result<File> {
+fn thread_namespace() -> io::Result<File> {
     File::open("/proc/thread-self/ns/net")
 }
 
@@ -52,30 +52,30 @@ fn ip(words: &str) -> io::Result<()> {
 impl Namespace {
     /// # Errors
     /// Where this process may not make one.
-    pub fn make() -> io::Result<Namespace> {
+    pub fn create() -> io::Result<Namespace> {
         // In a thread of its own, which ends there.
-        let making = std::thread::spawn(|| {
+        let thread = std::thread::spawn(|| {
             // SAFETY: changes nothing but this thread's namespace.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
                 return Err(io::Error::last_os_error());
             }
             ip("link set lo up")?;
-            net_of_thread().map(Namespace)
+            thread_namespace().map(Namespace)
         });
-        making.join().expect("nothing in it panics")
+        thread.join().expect("nothing in it panics")
     }
 
     /// Does something inside; sockets that are made there stay there.
-    pub fn inside<T>(&self, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let before = net_of_thread()?;
+    pub fn inside<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let before = thread_namespace()?;
         enter(self.0.as_raw_fd())?;
-        let result = act();
+        let result = action();
         enter(before.as_raw_fd()).expect("the way back");
         result
     }
 
     /// What a child does before it becomes another program, so that it lives inside.
-    pub fn entering(&self) -> impl FnMut() -> io::Result<()> + Send + Sync + 'static {
+    pub fn enter_hook(&self) -> impl FnMut() -> io::Result<()> + Send + Sync + 'static {
         let namespace = self.0.as_raw_fd();
         move || enter(namespace)
     }
@@ -83,8 +83,8 @@ impl Namespace {
 
 /// What becomes of packets from one node to another.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Way {
-    pub is_cut: bool,
+pub struct LinkFaults {
+    pub is_partitioned: bool,
     /// Of a thousand packets.
     pub lost_permille: u64,
     pub delay: Duration,
@@ -93,52 +93,52 @@ pub struct Way {
 }
 
 /// The ways from each node to each, and who listens there.
-struct Ways(Mutex<Vec<Vec<Way>>>, Mutex<Listening>);
+struct Links(Mutex<Vec<Vec<LinkFaults>>>, Mutex<Sniffer>);
 
 /// What somebody in the midst of the network looks for, and how many packets had it.
 #[derive(Default)]
-struct Listening {
+struct Sniffer {
     text: String,
-    heard: usize,
+    matches: usize,
 }
 
 /// Namespaces that are joined by a switch.
 pub struct Network {
     namespaces: Vec<Arc<Namespace>>,
-    ways: Arc<Ways>,
-    ending: Arc<AtomicBool>,
+    links: Arc<Links>,
+    stopping: Arc<AtomicBool>,
     switch: Option<JoinHandle<()>>,
 }
 
 impl Network {
     /// # Errors
     /// Where this process may not make namespaces or devices.
-    pub fn make(count: usize) -> io::Result<Network> {
+    pub fn create(count: usize) -> io::Result<Network> {
         let mut namespaces = Vec::new();
         let mut devices = Vec::new();
         for node in 0..count {
-            let namespace = Namespace::make()?;
+            let namespace = Namespace::create()?;
             devices.push(namespace.inside(|| device(node))?);
             namespaces.push(Arc::new(namespace));
         }
-        let ways = Arc::new(Ways(
-            Mutex::new(vec![vec![Way::default(); count]; count]),
+        let links = Arc::new(Links(
+            Mutex::new(vec![vec![LinkFaults::default(); count]; count]),
             Mutex::default(),
         ));
-        let ending = Arc::new(AtomicBool::new(false));
+        let stopping = Arc::new(AtomicBool::new(false));
         let switch = Switch {
             devices,
-            ways: ways.clone(),
-            under_way: BTreeMap::new(),
-            drawn: 1,
+            links: links.clone(),
+            in_flight: BTreeMap::new(),
+            rng_state: 1,
             sent: 0,
         };
-        let until = ending.clone();
+        let stop_flag = stopping.clone();
         Ok(Network {
             namespaces,
-            ways,
-            ending,
-            switch: Some(std::thread::spawn(move || switch.run(&until))),
+            links,
+            stopping,
+            switch: Some(std::thread::spawn(move || switch.run(&stop_flag))),
         })
     }
 
@@ -147,47 +147,47 @@ impl Network {
     }
 
     /// Counts packets that have this in them, from now on.
-    pub fn listen_for(&self, text: &str) {
-        *self.ways.1.lock().unwrap() = Listening {
+    pub fn sniff_for(&self, text: &str) {
+        *self.links.1.lock().unwrap() = Sniffer {
             text: text.to_string(),
-            heard: 0,
+            matches: 0,
         };
     }
 
-    pub fn heard(&self) -> usize {
-        self.ways.1.lock().unwrap().heard
+    pub fn sniffed_count(&self) -> usize {
+        self.links.1.lock().unwrap().matches
     }
 
     /// Loses everything from one node to another. The other way stays.
-    pub fn cut_one_way(&self, from: usize, to: usize) {
-        self.ways.0.lock().unwrap()[from][to].is_cut = true;
+    pub fn partition_one_way(&self, from: usize, to: usize) {
+        self.links.0.lock().unwrap()[from][to].is_partitioned = true;
     }
 
-    pub fn cut(&self, one: usize, other: usize) {
-        self.cut_one_way(one, other);
-        self.cut_one_way(other, one);
+    pub fn partition(&self, one: usize, other: usize) {
+        self.partition_one_way(one, other);
+        self.partition_one_way(other, one);
     }
 
     /// Cuts a node off from all others.
     pub fn isolate(&self, node: usize) {
         let others = (0..self.namespaces.len()).filter(|other| *other != node);
-        others.for_each(|other| self.cut(node, other));
+        others.for_each(|other| self.partition(node, other));
     }
 
     /// Makes every way like this one.
-    pub fn make_all(&self, way: Way) {
-        let mut ways = self.ways.0.lock().unwrap();
-        ways.iter_mut().flatten().for_each(|one| *one = way);
+    pub fn set_all_links(&self, faults: LinkFaults) {
+        let mut links = self.links.0.lock().unwrap();
+        links.iter_mut().flatten().for_each(|one| *one = faults);
     }
 
     pub fn heal(&self) {
-        self.make_all(Way::default());
+        self.set_all_links(LinkFaults::default());
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.ending.store(true, Ordering::SeqCst);
+        self.stopping.store(true, Ordering::SeqCst);
         if let Some(switch) = self.switch.take() {
             let _ = switch.join();
         }
@@ -223,16 +223,16 @@ fn device(node: usize) -> io::Result<File> {
 /// Carries the packets.
 struct Switch {
     devices: Vec<File>,
-    ways: Arc<Ways>,
+    links: Arc<Links>,
     /// By when they arrive, and a number that tells them apart.
-    under_way: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
-    drawn: u64,
+    in_flight: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
+    rng_state: u64,
     sent: u64,
 }
 
 impl Switch {
-    fn run(mut self, ending: &AtomicBool) {
-        let mut waiting: Vec<libc::pollfd> = self
+    fn run(mut self, stopping: &AtomicBool) {
+        let mut poll_fds: Vec<libc::pollfd> = self
             .devices
             .iter()
             .map(|device| libc::pollfd {
@@ -241,23 +241,23 @@ impl Switch {
                 revents: 0,
             })
             .collect();
-        while !ending.load(Ordering::SeqCst) {
-            let next = self.under_way.keys().next();
+        while !stopping.load(Ordering::SeqCst) {
+            let next = self.in_flight.keys().next();
             let pause = next.map_or(Duration::from_millis(50), |(due, _)| {
                 due.saturating_duration_since(Instant::now())
             });
             let pause_ms = pause.as_micros().div_ceil(1000).min(50) as i32;
             // SAFETY: the array lives across the call.
-            unsafe { libc::poll(waiting.as_mut_ptr(), waiting.len() as u64, pause_ms) };
+            unsafe { libc::poll(poll_fds.as_mut_ptr(), poll_fds.len() as u64, pause_ms) };
             for from in 0..self.devices.len() {
-                self.take(from);
+                self.forward_from(from);
             }
             self.deliver();
         }
     }
 
     /// Takes what a node sends.
-    fn take(&mut self, from: usize) {
+    fn forward_from(&mut self, from: usize) {
         let mut packet = [0; PACKET_BYTES_MAX];
         while let Ok(length) = self.devices[from].read(&mut packet) {
             // The last byte of the destination of an IPv4 packet; others go nowhere.
@@ -273,31 +273,31 @@ impl Switch {
 
     fn send(&mut self, from: usize, to: usize, packet: &[u8]) {
         {
-            let mut listening = self.ways.1.lock().unwrap();
-            let text = listening.text.as_bytes();
-            let is_heard = !text.is_empty() && memchr::memmem::find(packet, text).is_some();
-            listening.heard += usize::from(is_heard);
+            let mut sniffer = self.links.1.lock().unwrap();
+            let text = sniffer.text.as_bytes();
+            let is_match = !text.is_empty() && memchr::memmem::find(packet, text).is_some();
+            sniffer.matches += usize::from(is_match);
         }
-        let way = self.ways.0.lock().unwrap()[from][to];
-        let is_lost = way.is_cut || self.draw(1000) < way.lost_permille;
-        if is_lost || self.under_way.len() >= UNDER_WAY_MAX {
+        let faults = self.links.0.lock().unwrap()[from][to];
+        let is_lost = faults.is_partitioned || self.random_below(1000) < faults.lost_permille;
+        if is_lost || self.in_flight.len() >= IN_FLIGHT_MAX {
             return;
         }
-        let jitter_us = self.draw(way.jitter.as_micros() as u64 + 1);
-        let delay = way.delay + Duration::from_micros(jitter_us);
+        let jitter_us = self.random_below(faults.jitter.as_micros() as u64 + 1);
+        let delay = faults.delay + Duration::from_micros(jitter_us);
         if delay.is_zero() {
             // What finds no room is lost, as anywhere.
             let _ = self.devices[to].write(packet);
             return;
         }
         self.sent += 1;
-        let place = (Instant::now() + delay, self.sent);
-        self.under_way.insert(place, (to, packet.to_vec()));
+        let key = (Instant::now() + delay, self.sent);
+        self.in_flight.insert(key, (to, packet.to_vec()));
     }
 
     fn deliver(&mut self) {
         let now = Instant::now();
-        while let Some(first) = self.under_way.first_entry()
+        while let Some(first) = self.in_flight.first_entry()
             && first.key().0 <= now
         {
             let (to, packet) = first.remove();
@@ -306,10 +306,10 @@ impl Switch {
     }
 
     /// Below `bound`.
-    fn draw(&mut self, bound: u64) -> u64 {
-        self.drawn ^= self.drawn << 13;
-        self.drawn ^= self.drawn >> 7;
-        self.drawn ^= self.drawn << 17;
-        self.drawn % bound
+    fn random_below(&mut self, bound: u64) -> u64 {
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        self.rng_state % bound
     }
 }

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{Connection, PATIENCE, Value, free_port};
+use super::{Connection, TEST_TIMEOUT, Value, free_port};
 
 /// The binary under test: `QUORATE_TEST_BINARY`, or else the one that cargo built with the tests.
 pub fn program() -> &'static Path {
@@ -35,7 +35,7 @@ pub struct Node {
 }
 
 /// How a node ended that was expected to end by itself.
-pub struct Ended {
+pub struct NodeExit {
     pub status: ExitStatus,
     pub output: String,
 }
@@ -88,9 +88,9 @@ fn arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
 ///
 /// # Panics
 /// When it is still running after a while, or has panicked.
-pub fn run_to_end(directory: &Path, port: u16, args: &[&str]) -> Ended {
+pub fn run_to_exit(directory: &Path, port: u16, args: &[&str]) -> NodeExit {
     let (command, output) = command(program(), &arguments(directory, port, args));
-    Node::spawn(command, port, output).wait_for_end()
+    Node::spawn(command, port, output).wait_for_exit()
 }
 
 impl Node {
@@ -153,9 +153,9 @@ impl Node {
     /// # Panics
     /// When it ends instead, or takes too long.
     pub fn connect(&mut self) -> Connection {
-        match self.serve_or_end() {
+        match self.connect_or_exit() {
             Ok(connection) => connection,
-            Err(ended) => panic!("the node ended, {}:\n{}", ended.status, ended.output),
+            Err(exit) => panic!("the node ended, {}:\n{}", exit.status, exit.output),
         }
     }
 
@@ -163,23 +163,23 @@ impl Node {
     ///
     /// # Panics
     /// When it takes too long, or has panicked.
-    pub fn serve_or_end(&mut self) -> Result<Connection, Ended> {
-        let begun = Instant::now();
+    pub fn connect_or_exit(&mut self) -> Result<Connection, NodeExit> {
+        let started = Instant::now();
         loop {
-            if let Ok(connection) = self.served() {
+            if let Ok(connection) = self.try_connect() {
                 return Ok(connection);
             }
-            if self.child.try_wait().is_ok_and(|ended| ended.is_some()) {
-                return Err(self.wait_for_end());
+            if self.child.try_wait().is_ok_and(|exit| exit.is_some()) {
+                return Err(self.wait_for_exit());
             }
-            let late = begun.elapsed() > PATIENCE;
-            assert!(!late, "the node does not serve:\n{}", self.output());
+            let timed_out = started.elapsed() > TEST_TIMEOUT;
+            assert!(!timed_out, "the node does not serve:\n{}", self.output());
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn served(&self) -> io::Result<Connection> {
-        let mut connection = Connection::open(self.port, PATIENCE)?;
+    fn try_connect(&self) -> io::Result<Connection> {
+        let mut connection = Connection::open(self.port, TEST_TIMEOUT)?;
         match connection.call(&["PING"])? {
             Value::Simple(text) if text == "PONG" => Ok(connection),
             // It wants a password.
@@ -199,11 +199,11 @@ impl Node {
     /// # Panics
     /// When it has ended or panicked before.
     pub fn kill(mut self) {
-        let ended = self.child.try_wait().expect("the state of the node");
-        assert!(ended.is_none(), "ended by itself:\n{}", self.output());
+        let exit = self.child.try_wait().expect("the state of the node");
+        assert!(exit.is_none(), "ended by itself:\n{}", self.output());
         self.child.kill().expect("a kill");
         self.child.wait().expect("the end of the node");
-        self.check_output();
+        self.assert_no_panic();
     }
 
     /// Stops the node as a service manager does.
@@ -220,9 +220,9 @@ impl Node {
     /// # Panics
     /// When it does not stop cleanly.
     pub fn expect_stop(&mut self) -> String {
-        let ended = self.wait_for_end();
-        assert!(ended.status.success(), "a clean stop:\n{}", ended.output);
-        ended.output
+        let exit = self.wait_for_exit();
+        assert!(exit.status.success(), "a clean stop:\n{}", exit.output);
+        exit.output
     }
 
     pub fn signal(&self, number: i32) {
@@ -250,22 +250,22 @@ impl Node {
     ///
     /// # Panics
     /// When it does not, or has panicked.
-    pub fn wait_for_end(&mut self) -> Ended {
-        let begun = Instant::now();
+    pub fn wait_for_exit(&mut self) -> NodeExit {
+        let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("the state of the node") {
-                self.check_output();
+                self.assert_no_panic();
                 let output = self.output();
-                return Ended { status, output };
+                return NodeExit { status, output };
             }
-            let late = begun.elapsed() > PATIENCE;
-            assert!(!late, "still running:\n{}", self.output());
+            let timed_out = started.elapsed() > TEST_TIMEOUT;
+            assert!(!timed_out, "still running:\n{}", self.output());
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Nothing that a node meets may make it panic.
-    fn check_output(&self) {
+    fn assert_no_panic(&self) {
         let output = self.output();
         let defect = output.contains("panicked") || output.contains("defect");
         assert!(!defect, "a panic:\n{output}");

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use super::{Connection, Entrance, PATIENCE, Value, eventually, free_port};
+use super::{Connection, NodeEndpoint, TEST_TIMEOUT, Value, eventually, free_port};
 
 /// A `redis-server` that ends with this value.
 pub struct Redis {
@@ -21,7 +21,7 @@ impl Redis {
         let mut redis = Redis::spawn(directory.path(), &[], |_| {});
         redis.directory = Some(directory);
         eventually("redis-server listens", || {
-            Connection::open(redis.port, PATIENCE).is_ok()
+            Connection::open(redis.port, TEST_TIMEOUT).is_ok()
         });
         redis
     }
@@ -30,7 +30,7 @@ impl Redis {
     pub fn start_on(directory: &Path, args: &[&str]) -> Redis {
         let redis = Redis::spawn(directory, args, |_| {});
         eventually("redis-server has loaded", || {
-            Connection::open(redis.port, PATIENCE).is_ok_and(serves)
+            Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(serves)
         });
         redis
     }
@@ -47,23 +47,23 @@ impl Redis {
         }
         let redis = Redis::spawn_program(Command::new(program), directory, args, |_| {});
         eventually("redis-server has loaded", || {
-            Connection::open(redis.port, PATIENCE).is_ok_and(serves)
+            Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(serves)
         });
         Some(redis)
     }
 
     /// Starts one beside a node of a cluster. The second value is where it is reached.
-    pub fn start_beside(
-        entrance: &Entrance,
+    pub fn start_in_namespace(
+        endpoint: &NodeEndpoint,
         directory: &Path,
         prepare: impl FnOnce(&mut Command),
-    ) -> (Redis, Entrance) {
+    ) -> (Redis, NodeEndpoint) {
         let redis = Redis::spawn(directory, &[], prepare);
-        let entrance = entrance.at(([127, 0, 0, 1], redis.port).into());
+        let endpoint = endpoint.at(([127, 0, 0, 1], redis.port).into());
         eventually("redis-server serves", || {
-            entrance.open(PATIENCE).is_ok_and(serves)
+            endpoint.open(TEST_TIMEOUT).is_ok_and(serves)
         });
-        (redis, entrance)
+        (redis, endpoint)
     }
 
     fn spawn(directory: &Path, args: &[&str], prepare: impl FnOnce(&mut Command)) -> Redis {
@@ -113,7 +113,7 @@ impl Redis {
     }
 
     pub fn connect(&self) -> Connection {
-        Connection::open(self.port, PATIENCE).expect("redis-server accepts")
+        Connection::open(self.port, TEST_TIMEOUT).expect("redis-server accepts")
     }
 }
 

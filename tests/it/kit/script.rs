@@ -40,7 +40,7 @@ impl Script {
         line.trim().to_string()
     }
 
-    pub fn tell(&mut self, line: &str) {
+    pub fn send_line(&mut self, line: &str) {
         // In one piece.
         let line = format!("{line}\n");
         self.input.write_all(line.as_bytes()).expect("it listens");

@@ -5,10 +5,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The same numbers in every run and release: SplitMix64 (Steele et al., OOPSLA 2014).
 #[derive(Clone)]
-pub struct Seed(u64);
+pub struct SeededRng(u64);
 
 /// The seed that this variable of the environment names, or a new one.
-pub fn seed_of(variable: &str) -> u64 {
+pub fn seed_from_env(variable: &str) -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH);
     match std::env::var(variable) {
         Ok(seed) => seed.parse().expect("a number as the seed"),
@@ -16,9 +16,9 @@ pub fn seed_of(variable: &str) -> u64 {
     }
 }
 
-impl Seed {
-    pub fn new(seed: u64) -> Seed {
-        Seed(seed)
+impl SeededRng {
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng(seed)
     }
 
     pub fn next(&mut self) -> u64 {

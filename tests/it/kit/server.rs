@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::{Node, PATIENCE, Wire, free_port};
+use super::{Node, TEST_TIMEOUT, TestClient, free_port};
 
 /// A server of this test.
 pub struct Server {
@@ -21,15 +21,15 @@ impl Server {
     /// answers. The least durable level, unless `args` name another: most tests do not ask for
     /// the disk.
     pub fn start(cores: usize, args: &[&str]) -> Server {
-        Server::begun(cores, args, None)
+        Server::create(cores, args, None)
     }
 
     /// Starts a server that reads this configuration file.
     pub fn start_from(file: &Path, cores: usize) -> Server {
-        Server::begun(cores, &[], Some(file))
+        Server::create(cores, &[], Some(file))
     }
 
-    fn begun(cores: usize, args: &[&str], file: Option<&Path>) -> Server {
+    fn create(cores: usize, args: &[&str], file: Option<&Path>) -> Server {
         let mut args: Vec<String> = args.iter().map(ToString::to_string).collect();
         if file.is_none() && !args.iter().any(|arg| arg == "--durability") {
             args.extend(["--durability", "low"].map(String::from));
@@ -42,7 +42,7 @@ impl Server {
             args,
             dir: tempfile::tempdir().expect("a directory for the server"),
         };
-        server.begin();
+        server.launch();
         server
     }
 
@@ -59,15 +59,15 @@ impl Server {
     }
 
     /// A connection that shows every byte.
-    pub fn wire(&self) -> Wire {
-        Wire::connect(self.port)
+    pub fn client(&self) -> TestClient {
+        TestClient::connect(self.port)
     }
 
     /// A connection of the crate `redis`.
     pub fn redis(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).unwrap();
         let connection = client.get_connection().expect("redis-rs connects");
-        connection.set_read_timeout(Some(PATIENCE)).unwrap();
+        connection.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         connection
     }
 
@@ -108,20 +108,20 @@ impl Server {
     }
 
     /// Starts the server again, with this many cores.
-    pub fn begin_with(&mut self, cores: usize) {
+    pub fn launch_with_cores(&mut self, cores: usize) {
         self.cores = cores;
-        self.begin();
+        self.launch();
     }
 
     /// Starts the server again, on what it left in its directory.
-    pub fn begin(&mut self) {
+    pub fn launch(&mut self) {
         assert!(self.node.is_none(), "the server runs");
         self.port = free_port();
         let mut node = self.spawn();
         let mut connection = node.connect();
         // Read to its end: the server has let go of the connection then.
         let sent = connection.send(b"QUIT\r\n");
-        let rest = sent.and_then(|()| connection.rest());
+        let rest = sent.and_then(|()| connection.read_to_end());
         assert_eq!(rest.expect("a farewell"), b"+OK\r\n");
         self.node = Some(node);
     }
@@ -135,7 +135,7 @@ impl Server {
     }
 
     /// What the server wrote since it was started last.
-    pub fn said(&self) -> String {
+    pub fn output(&self) -> String {
         self.node().output()
     }
 }

@@ -46,8 +46,8 @@ impl Value {
     }
 
     /// Whether it is an error whose text begins so.
-    pub fn is_error(&self, begin: &str) -> bool {
-        matches!(self, Value::Error(text) if text.starts_with(begin))
+    pub fn is_error(&self, prefix: &str) -> bool {
+        matches!(self, Value::Error(text) if text.starts_with(prefix))
     }
 
     /// The elements of an array, a set, a push or a map (keys and values in turn).
@@ -104,9 +104,9 @@ pub fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {
 }
 
 /// A reply or a message as one line: `>` before what RESP3 pushes.
-pub fn shown(value: &Value) -> String {
+pub fn format_reply(value: &Value) -> String {
     let list = |items: &[Value]| {
-        let items: Vec<String> = items.iter().map(shown).collect();
+        let items: Vec<String> = items.iter().map(format_reply).collect();
         format!("[{}]", items.join(" "))
     };
     match value {

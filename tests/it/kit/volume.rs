@@ -18,8 +18,8 @@ impl Volume {
         let mounted = volume.run("mkfs.ext4 -q -m 0 -b 4096 image");
         match mounted.and_then(|()| volume.run("mount -o loop image mount")) {
             Ok(()) => Some(volume),
-            Err(why) => {
-                super::skip(&format!("cannot mount a loop device: {why}"));
+            Err(reason) => {
+                super::skip(&format!("cannot mount a loop device: {reason}"));
                 None
             }
         }

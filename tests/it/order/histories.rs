@@ -6,41 +6,41 @@ use std::time::{Duration, Instant};
 use adya::{Valid, Workload};
 
 use super::on_each_layout;
-use super::transaction::{Recorder, all_answered, answered, command, command_of_all};
-use super::transaction::{expect_valid, make};
-use crate::history::{Event, Kind, Part, check};
-use crate::kit::{Seed, Server, Value, Wire};
+use super::transaction::{Recorder, command, multi_key_command, with_result, with_results};
+use super::transaction::{expect_valid, random_transaction};
+use crate::history::{Event, Kind, MicroOp, check};
+use crate::kit::{SeededRng, Server, TestClient, Value};
 
 const CONNECTIONS: u64 = 6;
 
 /// Transactions in which a generation of keys is used.
-const GENERATION: u64 = 60;
+const TRANSACTIONS_PER_GENERATION: u64 = 60;
 
 /// Transactions after which a history is long enough: what adya derives from registers grows with
 /// the square of it.
 const TRANSACTIONS_MAX: u64 = 2500;
 
-fn expect_refusal(events: &[Event], workload: Workload, what: &str) {
+fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
     let report = check(events, workload);
     assert_eq!(report.valid, Valid::False, "{what} went unseen");
 }
 
 /// Does a transaction's parts, the last one's reply last. `None` where what it watched was changed.
-fn run(wire: &mut Wire, parts: &[Part], seed: &mut Seed) -> Option<Vec<Part>> {
+fn run(wire: &mut TestClient, parts: &[MicroOp], seed: &mut SeededRng) -> Option<Vec<MicroOp>> {
     if let [part] = parts {
         let reply = wire.run(&command(part));
-        return Some(vec![answered(part, &reply)]);
+        return Some(vec![with_result(part, &reply)]);
     }
     // Read beforehand, and the rest only if that still holds.
     let watched = match parts[0] {
-        Part::List(key, _) if seed.below(3) == 0 => Some(key),
+        MicroOp::List(key, _) if seed.below(3) == 0 => Some(key),
         _ => None,
     };
     let (mut done, mut rest) = (Vec::new(), parts);
     if let Some(key) = watched {
         wire.run(&format!("WATCH list:{key}"));
         let reply = wire.run(&command(&parts[0]));
-        done.push(answered(&parts[0], &reply));
+        done.push(with_result(&parts[0], &reply));
         rest = &parts[1..];
     }
     wire.run("MULTI");
@@ -50,43 +50,49 @@ fn run(wire: &mut Wire, parts: &[Part], seed: &mut Seed) -> Option<Vec<Part>> {
     match wire.run("EXEC") {
         Value::Nil => None,
         replies @ Value::Array(_) => {
-            done.extend(all_answered(rest, &replies));
+            done.extend(with_results(rest, &replies));
             Some(done)
         }
         other => panic!("EXEC: {other:?}"),
     }
 }
 
-fn act(server: &Server, process: u64, workload: Workload, recorder: &Recorder, end: Instant) {
-    let mut wire = server.wire();
-    let mut seed = Seed::new(process);
+fn run_client(
+    server: &Server,
+    process: u64,
+    workload: Workload,
+    recorder: &Recorder,
+    end: Instant,
+) {
+    let mut wire = server.client();
+    let mut seed = SeededRng::new(process);
     let mut values = 0;
     while Instant::now() < end && recorder.transactions() < TRANSACTIONS_MAX {
-        let generation = recorder.transactions() / GENERATION;
-        let parts = make(&mut seed, workload, generation, process, &mut values);
-        recorder.note(process, Kind::Invoke, &parts);
+        let generation = recorder.transactions() / TRANSACTIONS_PER_GENERATION;
+        let parts = random_transaction(&mut seed, workload, generation, process, &mut values);
+        recorder.record(process, Kind::Invoke, &parts);
         let done = match workload {
             Workload::ListAppend => run(&mut wire, &parts, &mut seed),
             Workload::RwRegister if seed.below(3) == 0 => run(&mut wire, &parts, &mut seed),
             Workload::RwRegister => {
-                let reply = wire.run(&command_of_all(&parts));
-                Some(all_answered(&parts, &reply))
+                let reply = wire.run(&multi_key_command(&parts));
+                Some(with_results(&parts, &reply))
             }
         };
         match done {
-            Some(done) => recorder.note(process, Kind::Ok, &done),
-            None => recorder.note(process, Kind::Fail, &parts),
+            Some(done) => recorder.record(process, Kind::Ok, &done),
+            None => recorder.record(process, Kind::Fail, &parts),
         }
     }
 }
 
-fn record(server: &Server, workload: Workload, length: Duration) -> Vec<Event> {
+fn record(server: &Server, workload: Workload, duration: Duration) -> Vec<Event> {
     let recorder = Recorder::default();
-    let end = Instant::now() + length;
+    let end = Instant::now() + duration;
     std::thread::scope(|scope| {
         for process in 1..=CONNECTIONS {
             let recorder = &recorder;
-            scope.spawn(move || act(server, process, workload, recorder, end));
+            scope.spawn(move || run_client(server, process, workload, recorder, end));
         }
     });
     recorder.into_events()
@@ -109,15 +115,15 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
         if events[at].kind != Kind::Ok {
             continue;
         }
-        let [Part::List(key, values)] = &events[at].parts[..] else {
+        let [MicroOp::List(key, values)] = &events[at].parts[..] else {
             continue;
         };
         let Some(last) = values.last() else {
             continue;
         };
-        let append = Part::Append(*key, *last);
-        let asked = invocation_of(&events, at);
-        let known = events[..asked]
+        let append = MicroOp::Append(*key, *last);
+        let invoked_at = invocation_of(&events, at);
+        let known = events[..invoked_at]
             .iter()
             .any(|one| one.kind == Kind::Ok && one.parts.contains(&append));
         // Somebody else must have read it in full: that is how the order of the list is known.
@@ -125,11 +131,11 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
             other != at
                 && one.kind == Kind::Ok
                 && one.parts.iter().any(
-                    |part| matches!(part, Part::List(other, list) if other == key && list.contains(last)),
+                    |part| matches!(part, MicroOp::List(other, list) if other == key && list.contains(last)),
                 )
         });
         if known && full {
-            if let Part::List(_, values) = &mut events[at].parts[0] {
+            if let MicroOp::List(_, values) = &mut events[at].parts[0] {
                 values.pop();
             }
             return events;
@@ -140,7 +146,7 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
 
 /// Splits an MSET: a read of two of its keys answers the one as written and the other as it was
 /// before.
-fn with_half_a_write(events: &[Event]) -> Vec<Event> {
+fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for at in 0..events.len() {
         if events[at].kind != Kind::Ok || events[at].parts.len() < 2 {
@@ -150,22 +156,23 @@ fn with_half_a_write(events: &[Event]) -> Vec<Event> {
             .parts
             .iter()
             .filter_map(|part| match part {
-                Part::Read(key, Some(value)) => Some((*key, *value)),
+                MicroOp::Read(key, Some(value)) => Some((*key, *value)),
                 _ => None,
             })
             .collect();
         let together = events.iter().find(|one| {
-            let wrote = |(key, value): &&(u64, u64)| one.parts.contains(&Part::Write(*key, *value));
+            let wrote =
+                |(key, value): &&(u64, u64)| one.parts.contains(&MicroOp::Write(*key, *value));
             one.kind == Kind::Ok && reads.iter().filter(wrote).count() >= 2
         });
         let Some(writer) = together else { continue };
         let (key, value) = *reads
             .iter()
-            .rfind(|(key, value)| writer.parts.contains(&Part::Write(*key, *value)))
+            .rfind(|(key, value)| writer.parts.contains(&MicroOp::Write(*key, *value)))
             .expect("two of them");
         for part in &mut events[at].parts {
-            if *part == Part::Read(key, Some(value)) {
-                *part = Part::Read(key, None);
+            if *part == MicroOp::Read(key, Some(value)) {
+                *part = MicroOp::Read(key, None);
             }
         }
         return events;
@@ -175,15 +182,15 @@ fn with_half_a_write(events: &[Event]) -> Vec<Event> {
 
 #[test]
 fn appends_and_reads_over_shards_are_strictly_serializable() {
-    on_each_layout(&[], |server| appends(server, Duration::from_secs(3)));
+    on_each_layout(&[], |server| check_appends(server, Duration::from_secs(3)));
 }
 
-fn appends(server: &Server, length: Duration) {
-    let events = record(server, Workload::ListAppend, length);
+fn check_appends(server: &Server, duration: Duration) {
+    let events = record(server, Workload::ListAppend, duration);
     eprintln!("{} events", events.len());
     assert!(events.len() > 200);
     expect_valid(&events, Workload::ListAppend);
-    expect_refusal(
+    expect_anomaly(
         &with_a_stale_read(&events),
         Workload::ListAppend,
         "a stale read",
@@ -192,16 +199,18 @@ fn appends(server: &Server, length: Duration) {
 
 #[test]
 fn mset_and_mget_over_shards_are_strictly_serializable() {
-    on_each_layout(&[], |server| texts(server, Duration::from_secs(3)));
+    on_each_layout(&[], |server| {
+        check_registers(server, Duration::from_secs(3))
+    });
 }
 
-fn texts(server: &Server, length: Duration) {
-    let events = record(server, Workload::RwRegister, length);
+fn check_registers(server: &Server, duration: Duration) {
+    let events = record(server, Workload::RwRegister, duration);
     eprintln!("{} events", events.len());
     assert!(events.len() > 200);
     expect_valid(&events, Workload::RwRegister);
-    expect_refusal(
-        &with_half_a_write(&events),
+    expect_anomaly(
+        &with_a_torn_write(&events),
         Workload::RwRegister,
         "half an MSET",
     );
@@ -212,8 +221,8 @@ fn texts(server: &Server, length: Duration) {
 fn transactions_are_strictly_serializable_at_length() {
     for durability in ["low", "high"] {
         on_each_layout(&["--durability", durability], |server| {
-            appends(server, Duration::from_secs(20));
-            texts(server, Duration::from_secs(20));
+            check_appends(server, Duration::from_secs(20));
+            check_registers(server, Duration::from_secs(20));
         });
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
-use crate::kit::{Seed, Value};
+use crate::kit::{SeededRng, Value};
 
 /// What was done to a key, and what came back where it is known.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Act {
+pub enum KeyOp {
     Set(i64),
     Get(Option<i64>),
     Incr(Option<i64>),
@@ -21,21 +21,21 @@ pub enum Act {
 
 /// One key.
 #[derive(Clone, Debug)]
-pub struct Key;
+pub struct KeyModel;
 
 /// Which one: its generation and its number in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Name(pub u64, pub usize);
+pub struct KeyId(pub u64, pub usize);
 
-impl Model for Key {
+impl Model for KeyModel {
     type State = Option<i64>;
-    type Op = Act;
-    type Metadata = Name;
+    type Op = KeyOp;
+    type Metadata = KeyId;
 
     fn partition_operations(history: &[Operation<Self>]) -> Vec<Vec<Operation<Self>>> {
-        let mut by_key: HashMap<Name, Vec<Operation<Self>>> = HashMap::new();
+        let mut by_key: HashMap<KeyId, Vec<Operation<Self>>> = HashMap::new();
         for one in history {
-            by_key.entry(name_of(one)).or_default().push(one.clone());
+            by_key.entry(key_id(one)).or_default().push(one.clone());
         }
         by_key.into_values().collect()
     }
@@ -44,64 +44,64 @@ impl Model for Key {
         None
     }
 
-    fn step(state: &Self::State, act: &Act) -> (bool, Self::State) {
-        let fits = |known: Option<bool>, is: bool| known.is_none_or(|known| known == is);
-        match act {
-            Act::Set(value) => (true, Some(*value)),
-            Act::Get(value) => (value == state, *state),
-            Act::Incr(result) => {
+    fn step(state: &Self::State, op: &KeyOp) -> (bool, Self::State) {
+        let agrees = |known: Option<bool>, is: bool| known.is_none_or(|known| known == is);
+        match op {
+            KeyOp::Set(value) => (true, Some(*value)),
+            KeyOp::Get(value) => (value == state, *state),
+            KeyOp::Incr(result) => {
                 let next = state.unwrap_or(0) + 1;
                 (result.is_none_or(|result| result == next), Some(next))
             }
-            Act::Del(was_there) => (fits(*was_there, state.is_some()), None),
-            Act::SetNx(value, set) => (fits(*set, state.is_none()), state.or(Some(*value))),
+            KeyOp::Del(existed) => (agrees(*existed, state.is_some()), None),
+            KeyOp::SetNx(value, set) => (agrees(*set, state.is_none()), state.or(Some(*value))),
         }
     }
 }
 
-fn name_of(one: &Operation<Key>) -> Name {
+fn key_id(one: &Operation<KeyModel>) -> KeyId {
     one.metadata.expect("every operation is of a key")
 }
 
 /// Something to do with a key: the command, and what it is while its reply is not known. `value`
 /// is no other's, nor to be met by counting up from another's.
-pub fn draw(seed: &mut Seed, name: Name, value: i64) -> (String, Act) {
+pub fn random_op(seed: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyOp) {
     let key = format!("register:{}:{}", name.0, name.1);
     match seed.below(10) {
-        0..=2 => (format!("SET {key} {value}"), Act::Set(value)),
-        3..=4 => (format!("INCR {key}"), Act::Incr(None)),
-        5 if seed.one_in(3) => (format!("DEL {key}"), Act::Del(None)),
-        5 => (format!("SETNX {key} {value}"), Act::SetNx(value, None)),
-        _ => (format!("GET {key}"), Act::Get(None)),
+        0..=2 => (format!("SET {key} {value}"), KeyOp::Set(value)),
+        3..=4 => (format!("INCR {key}"), KeyOp::Incr(None)),
+        5 if seed.one_in(3) => (format!("DEL {key}"), KeyOp::Del(None)),
+        5 => (format!("SETNX {key} {value}"), KeyOp::SetNx(value, None)),
+        _ => (format!("GET {key}"), KeyOp::Get(None)),
     }
 }
 
 /// What was done, as the reply says.
-pub fn answered(asked: &Act, reply: &Value) -> Act {
-    match (asked, reply) {
-        (Act::Set(value), Value::Simple(_)) => Act::Set(*value),
-        (Act::Incr(_), Value::Int(result)) => Act::Incr(Some(*result)),
-        (Act::Del(_), Value::Int(count)) => Act::Del(Some(*count == 1)),
-        (Act::SetNx(value, _), Value::Int(count)) => Act::SetNx(*value, Some(*count == 1)),
-        (Act::Get(_), Value::Nil) => Act::Get(None),
-        (Act::Get(_), Value::Bulk(_)) => {
+pub fn with_result(invoked: &KeyOp, reply: &Value) -> KeyOp {
+    match (invoked, reply) {
+        (KeyOp::Set(value), Value::Simple(_)) => KeyOp::Set(*value),
+        (KeyOp::Incr(_), Value::Int(result)) => KeyOp::Incr(Some(*result)),
+        (KeyOp::Del(_), Value::Int(count)) => KeyOp::Del(Some(*count == 1)),
+        (KeyOp::SetNx(value, _), Value::Int(count)) => KeyOp::SetNx(*value, Some(*count == 1)),
+        (KeyOp::Get(_), Value::Nil) => KeyOp::Get(None),
+        (KeyOp::Get(_), Value::Bulk(_)) => {
             let number = reply.text().parse();
-            Act::Get(Some(number.expect("a number that was written")))
+            KeyOp::Get(Some(number.expect("a number that was written")))
         }
-        (asked, other) => panic!("{asked:?}: {other:?}"),
+        (invoked, other) => panic!("{invoked:?}: {other:?}"),
     }
 }
 
-pub fn check(history: &[Operation<Key>]) -> CheckResult {
+pub fn check(history: &[Operation<KeyModel>]) -> CheckResult {
     check_operations_timeout(history, Duration::from_secs(60))
 }
 
 /// Checks that every key was linearizable.
-pub fn expect_linearizable(history: &[Operation<Key>]) {
+pub fn expect_linearizable(history: &[Operation<KeyModel>]) {
     if check(history) == CheckResult::Ok {
         return;
     }
-    let mut wrong = Key::partition_operations(history);
+    let mut wrong = KeyModel::partition_operations(history);
     wrong.retain(|of_key| check(of_key) != CheckResult::Ok);
     for of_key in &mut wrong {
         of_key.sort_by_key(|one| one.call_time);
@@ -116,25 +116,25 @@ pub fn expect_linearizable(history: &[Operation<Key>]) {
 }
 
 /// Makes one read stale: it answers what was written over before it was asked.
-pub fn with_a_stale_read(history: &[Operation<Key>]) -> Vec<Operation<Key>> {
+pub fn with_a_stale_read(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyModel>> {
     let mut history = history.to_vec();
-    let set = |one: &Operation<Key>| match one.op {
-        Act::Set(value) => Some((name_of(one), one.call_time, one.return_time, value)),
+    let set = |one: &Operation<KeyModel>| match one.op {
+        KeyOp::Set(value) => Some((key_id(one), one.call_time, one.return_time, value)),
         _ => None,
     };
-    let sets: Vec<(Name, i64, i64, i64)> = history.iter().filter_map(set).collect();
+    let sets: Vec<(KeyId, i64, i64, i64)> = history.iter().filter_map(set).collect();
     for at in (0..history.len()).rev() {
-        let (name, asked) = (name_of(&history[at]), history[at].call_time);
-        if !matches!(history[at].op, Act::Get(Some(_))) {
+        let (name, invoked) = (key_id(&history[at]), history[at].call_time);
+        if !matches!(history[at].op, KeyOp::Get(Some(_))) {
             continue;
         }
         let of_key = || sets.iter().filter(|set| set.0 == name);
-        let newer = of_key().filter(|set| set.2 < asked);
+        let newer = of_key().filter(|set| set.2 < invoked);
         let Some(newer) = newer.max_by_key(|set| set.1) else {
             continue;
         };
         if let Some(older) = of_key().find(|set| set.2 < newer.1) {
-            history[at].op = Act::Get(Some(older.3));
+            history[at].op = KeyOp::Get(Some(older.3));
             return history;
         }
     }

@@ -3,7 +3,7 @@
 //! - `pipeline`: random requests of one connection, exact replies from a sequential model.
 //! - `session`: what belongs to a connection stays in its place, and nothing is lost by a restart.
 //! - `registers`: single keys under many connections are linearizable (checked by `porcupine`).
-//! - `groups`: each entry of a stream is done once, by one consumer of its group.
+//! - `consumer_groups`: each entry of a stream is done once, by one consumer of its group.
 //! - `histories`: transactions over several shards under many connections are strictly
 //!   serializable (checked by `adya`).
 //!
@@ -12,7 +12,7 @@
 //! Each also shows that its checker bites: a history into which a stale read or half a transaction
 //! was written is refused.
 
-mod groups;
+mod consumer_groups;
 mod histories;
 pub mod key;
 mod model;

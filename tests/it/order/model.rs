@@ -5,22 +5,22 @@ use std::collections::HashMap;
 use crate::kit::{Value, bulk, error, integer, ok};
 
 #[derive(Clone)]
-enum Held {
+enum StoredValue {
     Text(String),
     List(Vec<String>),
 }
 
-type Place = (usize, String);
+type DbKey = (usize, String);
 
 /// The server and the connection in one.
 #[derive(Default)]
 pub struct Model {
-    keys: HashMap<Place, Held>,
+    keys: HashMap<DbKey, StoredValue>,
     /// Counts changes of each key.
-    changes: HashMap<Place, u64>,
+    changes: HashMap<DbKey, u64>,
     db: usize,
     queued: Option<Vec<Vec<String>>>,
-    watched: Vec<(Place, u64)>,
+    watched: Vec<(DbKey, u64)>,
 }
 
 fn wrong_type() -> Value {
@@ -60,55 +60,55 @@ impl Model {
         let watched = std::mem::take(&mut self.watched);
         if watched
             .iter()
-            .any(|(place, then)| self.changed(place) != *then)
+            .any(|(db_key, watched_version)| self.version(db_key) != *watched_version)
         {
             return Value::Nil;
         }
         Value::Array(queued.iter().map(|words| self.execute(words)).collect())
     }
 
-    fn place(&self, key: &str) -> Place {
+    fn db_key(&self, key: &str) -> DbKey {
         (self.db, key.to_string())
     }
 
-    fn changed(&self, place: &Place) -> u64 {
-        self.changes.get(place).copied().unwrap_or(0)
+    fn version(&self, db_key: &DbKey) -> u64 {
+        self.changes.get(db_key).copied().unwrap_or(0)
     }
 
-    fn touch(&mut self, place: &Place) {
-        *self.changes.entry(place.clone()).or_default() += 1;
+    fn touch(&mut self, db_key: &DbKey) {
+        *self.changes.entry(db_key.clone()).or_default() += 1;
     }
 
-    fn set(&mut self, key: &str, held: Held) {
-        let place = self.place(key);
-        self.touch(&place);
-        self.keys.insert(place, held);
+    fn set(&mut self, key: &str, value: StoredValue) {
+        let db_key = self.db_key(key);
+        self.touch(&db_key);
+        self.keys.insert(db_key, value);
     }
 
-    fn remove(&mut self, key: &str) -> Option<Held> {
-        let place = self.place(key);
-        let held = self.keys.remove(&place)?;
-        self.touch(&place);
-        Some(held)
+    fn remove(&mut self, key: &str) -> Option<StoredValue> {
+        let db_key = self.db_key(key);
+        let value = self.keys.remove(&db_key)?;
+        self.touch(&db_key);
+        Some(value)
     }
 
-    fn get(&self, key: &str) -> Option<&Held> {
-        self.keys.get(&self.place(key))
+    fn get(&self, key: &str) -> Option<&StoredValue> {
+        self.keys.get(&self.db_key(key))
     }
 
     fn text(&self, key: &str) -> Result<Option<String>, Value> {
         match self.get(key) {
             None => Ok(None),
-            Some(Held::Text(text)) => Ok(Some(text.clone())),
-            Some(Held::List(_)) => Err(wrong_type()),
+            Some(StoredValue::Text(text)) => Ok(Some(text.clone())),
+            Some(StoredValue::List(_)) => Err(wrong_type()),
         }
     }
 
     fn list(&self, key: &str) -> Result<Vec<String>, Value> {
         match self.get(key) {
             None => Ok(Vec::new()),
-            Some(Held::List(list)) => Ok(list.clone()),
-            Some(Held::Text(_)) => Err(wrong_type()),
+            Some(StoredValue::List(list)) => Ok(list.clone()),
+            Some(StoredValue::Text(_)) => Err(wrong_type()),
         }
     }
 
@@ -117,7 +117,7 @@ impl Model {
         self.connection(words)
             .or_else(|| self.on_lists(at, words))
             .or_else(|| self.on_keys(at, words))
-            .unwrap_or_else(|| self.on_texts(words).unwrap_or_else(|error| error))
+            .unwrap_or_else(|| self.on_strings(words).unwrap_or_else(|error| error))
     }
 
     fn connection(&mut self, words: &[String]) -> Option<Value> {
@@ -134,9 +134,9 @@ impl Model {
             }
             "WATCH" => {
                 for key in &words[1..] {
-                    let place = self.place(key);
-                    let then = self.changed(&place);
-                    self.watched.push((place, then));
+                    let db_key = self.db_key(key);
+                    let watched_version = self.version(&db_key);
+                    self.watched.push((db_key, watched_version));
                 }
                 ok()
             }
@@ -148,19 +148,19 @@ impl Model {
         })
     }
 
-    fn on_texts(&mut self, words: &[String]) -> Result<Value, Value> {
+    fn on_strings(&mut self, words: &[String]) -> Result<Value, Value> {
         let key = words.get(1).map_or("", String::as_str);
         Ok(match words[0].as_str() {
             "GET" => self.text(key)?.map_or(Value::Nil, bulk),
             "SET" => {
-                self.set(key, Held::Text(words[2].clone()));
+                self.set(key, StoredValue::Text(words[2].clone()));
                 ok()
             }
             "STRLEN" => integer(self.text(key)?.map_or(0, |text| text.len()) as i64),
             "APPEND" => {
                 let text = self.text(key)?.unwrap_or_default() + &words[2];
                 let length = text.len();
-                self.set(key, Held::Text(text));
+                self.set(key, StoredValue::Text(text));
                 integer(length as i64)
             }
             "INCR" => {
@@ -174,7 +174,7 @@ impl Model {
                 let next = number
                     .checked_add(1)
                     .ok_or(error("ERR increment or decrement would overflow"))?;
-                self.set(key, Held::Text(next.to_string()));
+                self.set(key, StoredValue::Text(next.to_string()));
                 integer(next)
             }
             "MGET" => Value::Array(
@@ -185,7 +185,7 @@ impl Model {
             ),
             "MSET" => {
                 for pair in words[1..].chunks(2) {
-                    self.set(&pair[0], Held::Text(pair[1].clone()));
+                    self.set(&pair[0], StoredValue::Text(pair[1].clone()));
                 }
                 ok()
             }
@@ -195,7 +195,7 @@ impl Model {
                     .all(|pair| self.get(&pair[0]).is_none());
                 if free {
                     for pair in words[1..].chunks(2) {
-                        self.set(&pair[0], Held::Text(pair[1].clone()));
+                        self.set(&pair[0], StoredValue::Text(pair[1].clone()));
                     }
                 }
                 integer(free as i64)
@@ -211,7 +211,7 @@ impl Model {
                     let mut list = self.list(at(1))?;
                     list.extend_from_slice(&words[2..]);
                     let length = list.len();
-                    self.set(at(1), Held::List(list));
+                    self.set(at(1), StoredValue::List(list));
                     integer(length as i64)
                 }
                 "LPOP" => {
@@ -223,7 +223,7 @@ impl Model {
                     if list.is_empty() {
                         self.remove(at(1));
                     } else {
-                        self.set(at(1), Held::List(list));
+                        self.set(at(1), StoredValue::List(list));
                     }
                     bulk(first)
                 }
@@ -243,40 +243,40 @@ impl Model {
             "TYPE" => Value::Simple(
                 match self.get(at(1)) {
                     None => "none",
-                    Some(Held::Text(_)) => "string",
-                    Some(Held::List(_)) => "list",
+                    Some(StoredValue::Text(_)) => "string",
+                    Some(StoredValue::List(_)) => "list",
                 }
                 .into(),
             ),
             "RENAME" => match self.remove(at(1)) {
                 None => error("ERR no such key"),
-                Some(held) => {
-                    self.set(at(2), held);
+                Some(value) => {
+                    self.set(at(2), value);
                     ok()
                 }
             },
             "COPY" => match self.get(at(1)).cloned() {
-                Some(held) => {
-                    self.set(at(2), held);
+                Some(value) => {
+                    self.set(at(2), value);
                     integer(1)
                 }
                 None => integer(0),
             },
             "DBSIZE" => {
                 let db = self.db;
-                integer(self.keys.keys().filter(|place| place.0 == db).count() as i64)
+                integer(self.keys.keys().filter(|db_key| db_key.0 == db).count() as i64)
             }
             "FLUSHDB" => {
                 let db = self.db;
-                let gone: Vec<Place> = self
+                let flushed: Vec<DbKey> = self
                     .keys
                     .keys()
-                    .filter(|place| place.0 == db)
+                    .filter(|db_key| db_key.0 == db)
                     .cloned()
                     .collect();
-                for place in gone {
-                    self.keys.remove(&place);
-                    self.touch(&place);
+                for db_key in flushed {
+                    self.keys.remove(&db_key);
+                    self.touch(&db_key);
                 }
                 ok()
             }

@@ -2,7 +2,7 @@
 
 use super::model::Model;
 use super::on_each_layout;
-use crate::kit::{Seed, Server, Value, command};
+use crate::kit::{SeededRng, Server, Value, command};
 
 /// Requests as words. `k` is a key, `v` a value; few keys, so that requests meet.
 const REQUESTS: &[&str] = &[
@@ -42,8 +42,8 @@ const REQUESTS: &[&str] = &[
     "ECHO v",
 ];
 
-fn request(seed: &mut Seed) -> Vec<String> {
-    let key = |seed: &mut Seed, bound: usize| format!("key:{}", seed.below(bound));
+fn request(seed: &mut SeededRng) -> Vec<String> {
+    let key = |seed: &mut SeededRng, bound: usize| format!("key:{}", seed.below(bound));
     let template = *seed.pick(REQUESTS);
     template
         .split(' ')
@@ -62,7 +62,7 @@ fn request(seed: &mut Seed) -> Vec<String> {
 }
 
 /// The next request, with what surrounds transactions.
-fn next(seed: &mut Seed, model: &Model) -> Vec<String> {
+fn next(seed: &mut SeededRng, model: &Model) -> Vec<String> {
     let one = |word: &str| vec![word.to_string()];
     if model.is_queueing() {
         return match seed.below(8) {
@@ -93,8 +93,8 @@ fn next(seed: &mut Seed, model: &Model) -> Vec<String> {
 }
 
 fn run_seed(server: &Server, number: u64) {
-    let mut seed = Seed::new(number);
-    let mut wire = server.wire();
+    let mut seed = SeededRng::new(number);
+    let mut wire = server.client();
     wire.run("FLUSHALL");
     let mut model = Model::default();
     let (mut requests, mut expected) = (Vec::new(), Vec::new());
@@ -118,34 +118,34 @@ fn run_seed(server: &Server, number: u64) {
             rest = &rest[length..];
         }
         for at in expected.len() - depth..expected.len() {
-            let came = wire.reply();
-            if came != expected[at] {
-                fail(number, at, &requests, &expected, &came);
+            let actual = wire.reply();
+            if actual != expected[at] {
+                fail(number, at, &requests, &expected, &actual);
             }
         }
     }
 }
 
-fn fail(number: u64, at: usize, requests: &[Vec<String>], expected: &[Value], came: &Value) -> ! {
+fn fail(number: u64, at: usize, requests: &[Vec<String>], expected: &[Value], actual: &Value) -> ! {
     for before in at.saturating_sub(15)..at {
         eprintln!("{} -> {:?}", requests[before].join(" "), expected[before]);
     }
     panic!(
-        "seed {number}, request {at}, {}: {came:?}, not {:?}",
+        "seed {number}, request {at}, {}: {actual:?}, not {:?}",
         requests[at].join(" "),
         expected[at]
     );
 }
 
 #[test]
-fn a_pipeline_is_answered_in_its_order() {
+fn pipelines_match_the_model() {
     on_each_layout(&[], |server| {
         (0..40).for_each(|seed| run_seed(server, seed))
     });
 }
 
 #[test]
-fn a_pipeline_is_answered_in_its_order_behind_the_disk() {
+fn pipelines_match_the_model_with_high_durability() {
     on_each_layout(&["--durability", "high"], |server| {
         (100..110).for_each(|seed| run_seed(server, seed));
     });
@@ -153,7 +153,7 @@ fn a_pipeline_is_answered_in_its_order_behind_the_disk() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn a_pipeline_is_answered_in_its_order_at_length() {
+fn pipelines_match_the_model_at_length() {
     on_each_layout(&[], |server| {
         (1000..3000).for_each(|seed| run_seed(server, seed))
     });

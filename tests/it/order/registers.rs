@@ -4,42 +4,49 @@ use std::time::{Duration, Instant};
 
 use porcupine_rs::{CheckResult, Operation};
 
-use super::key::{Act, Key, Name, answered, check, draw, expect_linearizable, with_a_stale_read};
+use super::key::{
+    KeyId, KeyModel, KeyOp, check, expect_linearizable, random_op, with_a_stale_read, with_result,
+};
 use super::on_each_layout;
-use crate::kit::{Seed, Server};
+use crate::kit::{SeededRng, Server};
 
 const CONNECTIONS: u64 = 6;
 const KEYS: usize = 5;
 
 /// One connection's part: what it did, until `end`.
-fn act(server: &Server, number: u64, begun: Instant, end: Instant) -> Vec<Operation<Key>> {
-    let mut wire = server.wire();
-    let mut seed = Seed::new(number);
+fn run_client(
+    server: &Server,
+    number: u64,
+    started: Instant,
+    end: Instant,
+) -> Vec<Operation<KeyModel>> {
+    let mut wire = server.client();
+    let mut seed = SeededRng::new(number);
     let mut done = Vec::new();
     while Instant::now() < end {
-        let name = Name(0, seed.below(KEYS));
+        let name = KeyId(0, seed.below(KEYS));
         // Told apart by who wrote it and when.
         let value = (number as i64) << 40 | (done.len() as i64) << 16;
-        let (words, asked) = draw(&mut seed, name, value);
-        let call_time = begun.elapsed().as_nanos() as i64;
+        let (words, invoked) = random_op(&mut seed, name, value);
+        let call_time = started.elapsed().as_nanos() as i64;
         let reply = wire.run(&words);
-        let return_time = begun.elapsed().as_nanos() as i64;
+        let return_time = started.elapsed().as_nanos() as i64;
         done.push(Operation {
             client_id: Some(number as u32),
             call_time,
             return_time,
-            op: answered(&asked, &reply),
+            op: with_result(&invoked, &reply),
             metadata: Some(name),
         });
     }
     done
 }
 
-fn record(server: &Server, length: Duration) -> Vec<Operation<Key>> {
-    let begun = Instant::now();
-    let end = begun + length;
+fn record(server: &Server, duration: Duration) -> Vec<Operation<KeyModel>> {
+    let started = Instant::now();
+    let end = started + duration;
     std::thread::scope(|scope| {
-        let work = |number| scope.spawn(move || act(server, number, begun, end));
+        let work = |number| scope.spawn(move || run_client(server, number, started, end));
         let running: Vec<_> = (1..=CONNECTIONS).map(work).collect();
         running
             .into_iter()
@@ -49,25 +56,25 @@ fn record(server: &Server, length: Duration) -> Vec<Operation<Key>> {
 }
 
 /// Makes two increments answer the same: one of them was lost.
-fn with_a_lost_increment(history: &[Operation<Key>]) -> Vec<Operation<Key>> {
+fn with_a_lost_increment(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyModel>> {
     let mut history = history.to_vec();
-    let mut acts = history.iter_mut().map(|one| &mut one.op).rev();
-    let result = acts.find_map(|act| match act {
-        Act::Incr(Some(result)) => Some(result),
+    let mut ops = history.iter_mut().map(|one| &mut one.op).rev();
+    let result = ops.find_map(|op| match op {
+        KeyOp::Incr(Some(result)) => Some(result),
         _ => None,
     });
     *result.expect("an increment") -= 1;
     history
 }
 
-fn check_layouts(args: &[&str], length: Duration) {
+fn check_layouts(args: &[&str], duration: Duration) {
     on_each_layout(args, |server| {
-        let history = record(server, length);
+        let history = record(server, duration);
         assert!(history.len() > 200, "only {} operations", history.len());
         eprintln!("{} operations", history.len());
         expect_linearizable(&history);
-        for spoilt in [with_a_stale_read(&history), with_a_lost_increment(&history)] {
-            assert_eq!(check(&spoilt), CheckResult::Illegal);
+        for corrupted in [with_a_stale_read(&history), with_a_lost_increment(&history)] {
+            assert_eq!(check(&corrupted), CheckResult::Illegal);
         }
     });
 }

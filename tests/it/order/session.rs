@@ -7,9 +7,9 @@ use crate::kit::{Server, Value, bulk, command, error, eventually, integer, ok};
 
 /// Commands that go by a level of their own, or whose reply is left out, have no place within MULTI.
 #[test]
-fn what_cannot_be_queued_spoils_the_transaction_and_nothing_else() {
+fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
     on_each_layout(&[], |server| {
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for line in ["WITH DURABILITY low SET k v", "CLIENT REPLY SKIP", "SAVE"] {
             assert_eq!(wire.run("MULTI"), ok());
             wire.run("SET other v");
@@ -27,9 +27,9 @@ fn what_cannot_be_queued_spoils_the_transaction_and_nothing_else() {
 }
 
 #[test]
-fn a_transaction_in_a_transaction_is_refused_and_spoils_nothing() {
+fn nested_multi_or_watch_fails_without_aborting_the_transaction() {
     on_each_layout(&[], |server| {
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for line in ["MULTI", "WATCH k"] {
             wire.run("MULTI");
             assert!(matches!(wire.run(line), Value::Error(_)));
@@ -40,9 +40,9 @@ fn a_transaction_in_a_transaction_is_refused_and_spoils_nothing() {
 }
 
 #[test]
-fn unwatch_within_a_transaction_comes_too_late() {
+fn a_queued_unwatch_does_not_prevent_an_abort() {
     on_each_layout(&[], |server| {
-        let (mut wire, mut other) = (server.wire(), server.wire());
+        let (mut wire, mut other) = (server.client(), server.client());
         wire.run("WATCH k");
         other.run("SET k other");
         wire.run("MULTI");
@@ -55,16 +55,16 @@ fn unwatch_within_a_transaction_comes_too_late() {
 
 /// In one pipeline: UNWATCH comes while the watched keys' versions are still on their way.
 #[test]
-fn unwatch_and_discard_undo_a_watch_under_way() {
+fn unwatch_and_discard_cancel_an_in_flight_watch() {
     on_each_layout(&[], |server| {
-        let (mut wire, mut other) = (server.wire(), server.wire());
-        for forget in [&["UNWATCH"][..], &["MULTI", "DISCARD"]] {
+        let (mut wire, mut other) = (server.client(), server.client());
+        for cancel in [&["UNWATCH"][..], &["MULTI", "DISCARD"]] {
             let mut bytes = command(&["WATCH", "a", "b", "c", "k"]);
-            for word in forget {
+            for word in cancel {
                 bytes.extend(command(&[word]));
             }
             wire.send(bytes);
-            wire.replies(1 + forget.len() as i64);
+            wire.replies(1 + cancel.len() as i64);
             other.run("SET k other");
             wire.run("MULTI");
             wire.run("SET k mine");
@@ -76,7 +76,7 @@ fn unwatch_and_discard_undo_a_watch_under_way() {
 #[test]
 fn a_discarded_transaction_selects_no_database() {
     on_each_layout(&[], |server| {
-        let mut wire = server.wire();
+        let mut wire = server.client();
         wire.run("SET k zero");
         wire.run("MULTI");
         wire.run("SELECT 3");
@@ -88,10 +88,10 @@ fn a_discarded_transaction_selects_no_database() {
 /// Reads begin when every shard has run all of the log, not when all of it was handed out. Commands
 /// over shards hold the shards up on the way.
 #[test]
-fn the_first_read_behind_a_restart_sees_the_last_write() {
+fn the_first_read_after_a_restart_sees_the_last_write() {
     for cores in [1, 4] {
         let mut server = Server::start(cores, &[]);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         let value = "x".repeat(2000);
         let keys: Vec<String> = (0..64).map(|n| format!("key:{n}")).collect();
         for round in 0..60 {
@@ -109,8 +109,8 @@ fn the_first_read_behind_a_restart_sees_the_last_write() {
         }
         drop(wire);
         server.stop(libc::SIGTERM);
-        server.begin();
-        let mut wires: Vec<_> = (0..4).map(|_| server.wire()).collect();
+        server.launch();
+        let mut wires: Vec<_> = (0..4).map(|_| server.client()).collect();
         for (n, key) in keys.iter().rev().enumerate() {
             assert_eq!(wires[n % 4].run(&format!("GET {key}")), bulk("last"));
         }
@@ -119,10 +119,10 @@ fn the_first_read_behind_a_restart_sees_the_last_write() {
 
 /// Expired keys of a checkpoint are found as soon as the node serves.
 #[test]
-fn keys_that_fell_due_while_the_node_was_down_go_away() {
+fn keys_that_expired_during_downtime_are_removed() {
     for cores in [1, 4] {
         let mut server = Server::start(cores, &[]);
-        let mut wire = server.wire();
+        let mut wire = server.client();
         for n in 0..20 {
             wire.run(&format!("SET due:{n} v PX 300"));
         }
@@ -131,8 +131,8 @@ fn keys_that_fell_due_while_the_node_was_down_go_away() {
         drop(wire);
         server.stop(libc::SIGTERM);
         std::thread::sleep(Duration::from_millis(400));
-        server.begin();
-        let mut wire = server.wire();
+        server.launch();
+        let mut wire = server.client();
         eventually("expired keys to go", || wire.run("DBSIZE") == integer(1));
     }
 }

@@ -24,7 +24,7 @@ fn every_rule_passes_its_promtool_test() {
 
 /// The value of the first sample of a metric whose labels contain `label`.
 fn sample(client: &Client, name: &str, label: &str) -> Option<f64> {
-    let text = client.ask("GET /metrics").text();
+    let text = client.request("GET /metrics").text();
     let mut samples = text.lines().filter_map(|line| line.strip_prefix(name));
     let sample = samples.find(|rest| rest.starts_with([' ', '{']) && rest.contains(label))?;
     sample.rsplit(' ').next()?.parse().ok()
@@ -34,7 +34,7 @@ fn sample(client: &Client, name: &str, label: &str) -> Option<f64> {
 fn a_cluster_serves_the_metrics_of_the_rules() {
     let backups = tempfile::tempdir().unwrap();
     let args = ["--backup-dir", backups.path().to_str().unwrap()];
-    let mut cluster = Cluster::together(3, 1, &args);
+    let mut cluster = Cluster::on_loopback(3, 1, &args);
     let (peers, ports) = (cluster.peers(3), [(); 3].map(|()| free_port()));
     for (node, port) in ports.iter().enumerate() {
         cluster.start(
@@ -43,7 +43,8 @@ fn a_cluster_serves_the_metrics_of_the_rules() {
         );
     }
     cluster.wait_for_all(3);
-    let clients = [0, 1, 2].map(|node| Client::beside(&cluster.entrance(node), ports[node]));
+    let clients =
+        [0, 1, 2].map(|node| Client::in_namespace_of(&cluster.endpoint(node), ports[node]));
     let leader = |cluster: &Cluster, name: &str, label: &str| {
         sample(&clients[cluster.leader()], name, label)
     };
@@ -60,8 +61,8 @@ fn a_cluster_serves_the_metrics_of_the_rules() {
         (1.0..value("quorate_disk_size_bytes")).contains(&value("quorate_disk_available_bytes"))
     );
 
-    let gone = cluster.follower();
-    let label = format!("member=\"{}\"", cluster.address(gone));
+    let victim = cluster.follower();
+    let label = format!("member=\"{}\"", cluster.address(victim));
     let member = |cluster: &Cluster, name: &str| {
         leader(cluster, &format!("quorate_raft_member_{name}"), &label)
     };
@@ -71,14 +72,14 @@ fn a_cluster_serves_the_metrics_of_the_rules() {
             member(&cluster, "lag_entries"),
         ) == (Some(1.0), Some(0.0))
     });
-    cluster.kill(gone);
+    cluster.kill(victim);
     eventually("the member is unreachable and lags", || {
-        cluster.ask(cluster.leader(), "SET a 1") == Some(ok())
+        cluster.try_run(cluster.leader(), "SET a 1") == Some(ok())
             && member(&cluster, "reachable") == Some(0.0)
             && member(&cluster, "lag_entries") > Some(0.0)
     });
     let last = cluster.follower();
-    cluster.kill(3 - gone - last);
+    cluster.kill(3 - victim - last);
     eventually("there is no quorum", || {
         sample(&clients[last], "quorate_raft_has_quorum", "") == Some(0.0)
     });

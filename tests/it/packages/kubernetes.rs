@@ -89,16 +89,16 @@ fn start_pod(cluster: &mut Cluster, node: usize, args: &[String]) {
     cluster.start(node, &Vec::from_iter(args.iter().map(String::as_str)));
 }
 
-fn ask_eventual(cluster: &Cluster, node: usize, line: &str) -> Value {
+fn query_eventual(cluster: &Cluster, node: usize, line: &str) -> Value {
     let mut connection = cluster.connect(node);
-    assert_eq!(connection.ask("SELECT 15"), ok());
-    connection.ask(line)
+    assert_eq!(connection.run("SELECT 15"), ok());
+    connection.run(line)
 }
 
 #[test]
 fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quorum() {
     let manifest = Manifest::read();
-    let cluster = Cluster::apart(3, 1, &["--eventual-databases", "15"]);
+    let cluster = Cluster::with_network(3, 1, &["--eventual-databases", "15"]);
     let Some(mut cluster) = cluster.filter(|_| can_isolate()) else {
         return;
     };
@@ -107,17 +107,18 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
     let released = Vec::from_iter(RELEASED.split_whitespace().map(String::from));
     (0..3).for_each(|node| start_pod(&mut cluster, node, &released));
     cluster.wait_for_all(3);
-    eventually("a write", || cluster.ask(0, "SET a 1") == Some(ok()));
+    eventually("a write", || cluster.try_run(0, "SET a 1") == Some(ok()));
     eventually("an eventual write", || {
-        ask_eventual(&cluster, 0, "SET session 1") == ok()
+        query_eventual(&cluster, 0, "SET session 1") == ok()
     });
     let await_session = |cluster: &Cluster, node| {
         eventually("the eventual key", || {
-            ask_eventual(cluster, node, "GET session") == bulk("1")
+            query_eventual(cluster, node, "GET session") == bulk("1")
         });
     };
     let voters = cluster.field(0, "raft_voters");
-    let http = |cluster: &Cluster, node| Client::beside(&cluster.entrance(node), HTTP_PORT);
+    let http =
+        |cluster: &Cluster, node| Client::in_namespace_of(&cluster.endpoint(node), HTTP_PORT);
 
     // As a StatefulSet does: from the last pod on, and the next one once this one is available.
     for node in (0..3).rev() {
@@ -125,7 +126,7 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
         start_pod(&mut cluster, node, &manifest.args);
         cluster.connect(node);
         for path in &manifest.probes {
-            let probe = || http(&cluster, node).ask(&format!("GET {path}"));
+            let probe = || http(&cluster, node).request(&format!("GET {path}"));
             eventually(path, || probe().status == 200);
         }
         // What `minReadySeconds` leaves time for.
@@ -134,11 +135,13 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
     cluster.wait_for_all(3);
     for node in 0..3 {
         eventually("all members have their new names", || {
-            let info = cluster.ask(node, "INFO raft").unwrap().text();
+            let info = cluster.try_run(node, "INFO raft").unwrap().text();
             (0..3).all(|pod| info.contains(&format!("=quorate-{pod}.quorate-nodes.shop.svc:")))
         });
         assert_eq!(cluster.field(node, "raft_voters"), voters);
-        eventually("the data", || cluster.ask(node, "GET a") == Some(bulk("1")));
+        eventually("the data", || {
+            cluster.try_run(node, "GET a") == Some(bulk("1"))
+        });
     }
     let memory = |name| cluster.info(0, "memory", name).parse::<u64>().unwrap();
     assert!((1..memory("total_system_memory")).contains(&memory("maxmemory")));
@@ -147,11 +150,14 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
     (1..3).for_each(|node| cluster.kill(node));
     let client = http(&cluster, 0);
     eventually("it is not ready", || {
-        client.ask("GET /readyz").status == 503
+        client.request("GET /readyz").status == 503
     });
-    assert_eq!(client.ask("GET /healthz").status, 200);
-    assert_eq!(client.ask("GET /v1/keys/a?consistency=stale").text(), "1");
-    assert_eq!(ask_eventual(&cluster, 0, "SET session 2"), ok());
+    assert_eq!(client.request("GET /healthz").status, 200);
+    assert_eq!(
+        client.request("GET /v1/keys/a?consistency=stale").text(),
+        "1"
+    );
+    assert_eq!(query_eventual(&cluster, 0, "SET session 2"), ok());
 }
 
 #[test]
@@ -160,21 +166,22 @@ fn clients_peers_and_http_are_served_over_both_ip_versions() {
         return skip("this machine has no IPv6");
     }
     let manifest = Manifest::read();
-    let mut cluster = Cluster::together(2, 1, &manifest.binds());
+    let mut cluster = Cluster::on_loopback(2, 1, &manifest.binds());
     let port = |cluster: &Cluster, node| cluster.address(node).rsplit(':').next().unwrap().parse();
     let ports: [u16; 2] = [0, 1].map(|node| port(&cluster, node).unwrap());
     let addresses = ports.map(|port| format!("[::1]:{port}"));
     let http_ports = [free_port(), free_port()];
     for node in 0..2 {
-        let (peers, own, http) = (addresses.join(","), &addresses[node], http_ports[node]);
-        let args = format!("--cluster-peers {peers} --announce-address {own} --http-port {http}");
+        let (peers, announced, http) = (addresses.join(","), &addresses[node], http_ports[node]);
+        let args =
+            format!("--cluster-peers {peers} --announce-address {announced} --http-port {http}");
         cluster.start(node, &Vec::from_iter(args.split(' ')));
     }
     cluster.wait_for_all(2);
     for host in ["127.0.0.1", "[::1]"] {
         for port in [ports[0], ports[0] + PEER_OFFSET, http_ports[0]] {
             let address = format!("{host}:{port}").parse().unwrap();
-            let connected = cluster.entrance(0).at(address).stream();
+            let connected = cluster.endpoint(0).at(address).stream();
             assert!(connected.is_ok(), "{address}: {connected:?}");
         }
     }
@@ -227,8 +234,8 @@ fn a_node_starts_on_a_host_without_ipv6() {
         // SAFETY: it allocates nothing.
         unsafe { command.pre_exec(remove_ipv6) };
     });
-    assert_eq!(node.connect().ask("SET a 1"), ok());
-    assert_eq!(Client::at(http_port).ask("GET /healthz").status, 200);
+    assert_eq!(node.connect().run("SET a 1"), ok());
+    assert_eq!(Client::at(http_port).request("GET /healthz").status, 200);
     assert!(TcpStream::connect(("127.0.0.1", node.port + PEER_OFFSET)).is_ok());
     let output = node.stop();
     assert!(

@@ -36,12 +36,12 @@ fn package() -> (String, TempDir) {
 /// Whether the namespaces and mounts of an installation can be made; skips the test otherwise.
 /// Being root is not enough in a chroot or a container.
 fn can_isolate() -> bool {
-    let place = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let mounts = "mount -t tmpfs tmpfs \"$0\" && cd \"$0\" && mkdir upper work root && \
                   mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root";
     let mut probe = Command::new("unshare");
     probe.args(["--mount", "--net", "--pid", "--fork", "sh", "-c", mounts]);
-    let output = probe.arg(place.path()).output().expect("unshare runs");
+    let output = probe.arg(temp_dir.path()).output().expect("unshare runs");
     if !output.status.success() {
         let error = String::from_utf8_lossy(&output.stderr);
         skip(&format!("cannot isolate the installation: {error}"));
@@ -50,12 +50,12 @@ fn can_isolate() -> bool {
 }
 
 #[test]
-fn the_debian_package_serves_as_its_unit_says() {
+fn the_debian_package_installs_and_its_unit_serves() {
     if !can_isolate() {
         return;
     }
     let (package, _folder) = package();
-    let place = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let scripts = root().join("tests/it/packages");
     let path = |path: PathBuf| path.display().to_string();
     let args = [
@@ -67,7 +67,7 @@ fn the_debian_package_serves_as_its_unit_says() {
         "sh".into(),
         path(scripts.join("install.sh")),
         package,
-        path(place.path().to_path_buf()),
+        path(temp_dir.path().to_path_buf()),
         path(scripts.join("unit.py")),
     ];
     run(Path::new("unshare"), &args, None);
@@ -75,7 +75,7 @@ fn the_debian_package_serves_as_its_unit_says() {
 
 #[test]
 #[ignore = "for --long: it needs buildah"]
-fn the_image_runs_without_rights() {
+fn the_image_runs_unprivileged() {
     let (package, _folder) = package();
     let script = root().join("tests/it/packages/image.sh");
     let args = [script, root().join("scripts/image"), package.into()];
@@ -86,30 +86,30 @@ fn the_image_runs_without_rights() {
 
 /// Every metric that the board shows is there.
 #[test]
-fn the_board_fits_the_server() {
+fn every_dashboard_metric_is_exported() {
     let (_server, client) = http::start(&[]);
-    let metrics = client.ask("GET /metrics").text();
-    let there: BTreeSet<&str> = metrics
+    let metrics = client.request("GET /metrics").text();
+    let exported: BTreeSet<&str> = metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
         .collect();
-    let board = std::fs::read_to_string(root().join("packaging/grafana.json")).unwrap();
-    let board: Value = serde_json::from_str(&board).unwrap();
-    let panels = board["panels"].as_array().unwrap();
+    let dashboard = std::fs::read_to_string(root().join("packaging/grafana.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
     let targets = panels
         .iter()
         .filter_map(|panel| panel["targets"].as_array())
         .flatten();
-    let mut shown = 0;
+    let mut checked = 0;
     for target in targets {
         let expression = target["expr"].as_str().unwrap();
         let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         for word in words.filter(|word| word.starts_with("redis_") || word.starts_with("quorate_"))
         {
             let name = word.strip_suffix("_bucket").unwrap_or(word);
-            assert!(there.contains(name), "{name} in {expression}");
-            shown += 1;
+            assert!(exported.contains(name), "{name} in {expression}");
+            checked += 1;
         }
     }
-    assert!(shown > 15);
+    assert!(checked > 15);
 }

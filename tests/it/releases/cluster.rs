@@ -17,7 +17,7 @@ struct Upgraded {
 
 impl Upgraded {
     fn unpack(release: &str, name: &str) -> Option<Upgraded> {
-        let mut cluster = Cluster::together(4, 1, &[]).with_cores(&[2, 1, 1, 3]);
+        let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[2, 1, 1, 3]);
         // The kit uses this port only in a namespace.
         if !cluster.address(0).ends_with(":7001") {
             skip("the fixture's addresses need a network namespace");
@@ -49,7 +49,7 @@ impl Upgraded {
     /// Connects once the node serves its own data, not the leader's.
     fn connect(&self, node: usize) -> Connection {
         self.cluster.await_some("the node to catch up", |cluster| {
-            let serves = cluster.ask(node, "GET absent") == Some(Value::Nil);
+            let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
             (serves && cluster.info(node, "persistence", "loading") == "0").then_some(())
         });
         self.cluster.connect(node)
@@ -77,9 +77,9 @@ fn converges(leader: usize, last: usize) {
         write_probe(&mut nodes.connect(LAGGING));
         nodes.start(&[last, 3]);
         for node in 0..4 {
-            assert_eq!(nodes.connect(node).ask("GET probe"), bulk("new"));
+            assert_eq!(nodes.connect(node).run("GET probe"), bulk("new"));
         }
-        assert_eq!(nodes.connect(last).ask("DEL probe"), integer(1));
+        assert_eq!(nodes.connect(last).run("DEL probe"), integer(1));
         (0..4).for_each(|node| nodes.cluster.kill(node));
         nodes.start(&[0, 1, 2, 3]);
         nodes.verify(&[0, 1, 2, 3]);
@@ -106,7 +106,7 @@ fn one_node_recovers_a_lost_majority() {
             nodes.fixture.settings(LOG_ONLY),
             vec!["--cluster-recover", "--yes"],
         ];
-        let ended = nodes.cluster.run_to_end(LOG_ONLY, &args.concat());
+        let ended = nodes.cluster.run_to_exit(LOG_ONLY, &args.concat());
         assert!(ended.status.success(), "{}", ended.output);
         nodes.start(&[LOG_ONLY]);
         nodes.verify(&[LOG_ONLY]);
@@ -138,7 +138,8 @@ fn groups_open(name: &str) {
             nodes.start(&all);
             nodes.cluster.await_some("all groups", |cluster| {
                 let is_ok = |info: Value| info.text().contains("cluster_state:ok");
-                let knows = |&node: &usize| cluster.ask(node, "CLUSTER INFO").is_some_and(is_ok);
+                let knows =
+                    |&node: &usize| cluster.try_run(node, "CLUSTER INFO").is_some_and(is_ok);
                 all.iter().all(knows).then_some(())
             });
             nodes.verify(&all);
@@ -146,8 +147,8 @@ fn groups_open(name: &str) {
                 let mut client = nodes.connect(node);
                 nodes.fixture.verify_group(node, &mut client);
                 write_probe(&mut client);
-                assert_eq!(client.ask("GETDEL probe"), bulk("new"));
-                assert_eq!(client.ask("SAVE"), ok());
+                assert_eq!(client.run("GETDEL probe"), bulk("new"));
+                assert_eq!(client.run("SAVE"), ok());
             }
             all.iter().for_each(|&node| nodes.cluster.kill(node));
         }

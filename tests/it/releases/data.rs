@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::RELEASES;
 use super::fixture::{Fixture, write_probe};
-use crate::kit::{Connection, PATIENCE, Server, bulk, integer, ok};
+use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, integer, ok};
 
 #[allow(dead_code)]
 #[path = "../../releases/application.rs"]
@@ -21,9 +21,9 @@ fn opens(name: &str) {
         // Old and new entries replay together, on another number of shards.
         let mut node = fixture.start(4);
         let mut client = node.connect();
-        assert_eq!(client.ask("GETDEL probe"), bulk("new"));
+        assert_eq!(client.run("GETDEL probe"), bulk("new"));
         fixture.verify(&mut client);
-        assert_eq!(client.ask("SAVE"), ok());
+        assert_eq!(client.run("SAVE"), ok());
         node.stop();
 
         fixture.verify(&mut fixture.start(2).connect());
@@ -76,12 +76,12 @@ fn an_embedded_directory_opens() {
 fn dump_payloads_are_restored() {
     let mut server = Server::start(3, &[]);
     for release in RELEASES {
-        let mut client = Connection::open(server.port(), PATIENCE).unwrap();
+        let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         Fixture::unpack(release, "dumps").verify(&mut client);
-        let digest = client.ask("DEBUG DIGEST");
+        let digest = client.run("DEBUG DIGEST");
         server.kill();
-        server.begin();
-        assert_eq!(server.wire().run("DEBUG DIGEST"), digest);
+        server.launch();
+        assert_eq!(server.client().run("DEBUG DIGEST"), digest);
     }
 }
 
@@ -89,7 +89,7 @@ fn dump_payloads_are_restored() {
 fn a_legacy_payload_is_accepted_in_each_form_of_restore_unless_damaged() {
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let server = Server::start(3, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     let request = |words: &str, payload: &[u8]| -> Vec<Vec<u8>> {
         words
             .split(' ')

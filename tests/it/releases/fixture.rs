@@ -37,7 +37,7 @@ pub struct Expected {
 
 /// An unpacked archive.
 pub struct Fixture {
-    home: TempDir,
+    temp_dir: TempDir,
     archive: PathBuf,
     pub expected: Expected,
 }
@@ -46,16 +46,16 @@ impl Fixture {
     /// The directories look as after a reboot, whichever machine recorded them.
     pub fn unpack(release: &str, name: &str) -> Fixture {
         let archive = path(release, &format!("{name}.tar.gz"));
-        let home = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         run(Command::new("tar")
             .args(["--no-same-owner", "-xmzf"])
             .arg(&archive)
-            .current_dir(&home));
-        let expected = std::fs::read(home.path().join("expected.json")).unwrap();
+            .current_dir(&temp_dir));
+        let expected = std::fs::read(temp_dir.path().join("expected.json")).unwrap();
         let expected: Expected = serde_json::from_slice(&expected).unwrap();
         assert!(!expected.queries.is_empty());
         let fixture = Fixture {
-            home,
+            temp_dir,
             archive,
             expected,
         };
@@ -79,7 +79,7 @@ impl Fixture {
     }
 
     pub fn directory(&self, node: usize) -> PathBuf {
-        self.home.path().join(node.to_string())
+        self.temp_dir.path().join(node.to_string())
     }
 
     pub fn settings(&self, node: usize) -> Vec<&str> {
@@ -148,6 +148,6 @@ fn to_json(value: &Value) -> Json {
 
 /// Writes a key that would get another value if its entry were replayed as a legacy one.
 pub fn write_probe(client: &mut Connection) {
-    assert_eq!(client.ask("SET probe old"), crate::kit::ok());
-    assert_eq!(client.ask("SET probe new IFEQ old"), crate::kit::ok());
+    assert_eq!(client.run("SET probe old"), crate::kit::ok());
+    assert_eq!(client.run("SET probe new IFEQ old"), crate::kit::ok());
 }

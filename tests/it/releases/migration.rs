@@ -23,7 +23,7 @@ fn kill_at(fixture: &Fixture, step: &str) {
     let mut node = Node::start_prepared(program(), &directory, &args, |command| {
         command.env("QUORATE_KILL_AT", step);
     });
-    let ended = node.wait_for_end();
+    let ended = node.wait_for_exit();
     assert_eq!(
         ended.status.signal(),
         Some(libc::SIGKILL),
@@ -56,7 +56,7 @@ fn a_damaged_checkpoint_is_refused_and_kept() {
         database.persist(fjall::PersistMode::SyncAll).unwrap();
     };
     let expect_refusal = |reason: &str| {
-        let output = fixture.start(1).wait_for_end().output;
+        let output = fixture.start(1).wait_for_exit().output;
         assert!(
             output.contains("data corruption") && output.contains(reason),
             "{output}"
@@ -86,9 +86,9 @@ fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
     let mut node = start();
     let mut client = node.connect();
     assert!(!file.exists());
-    assert_eq!(client.ask("SAVE"), ok());
+    assert_eq!(client.run("SAVE"), ok());
     eventually("a purged log", || {
-        let info = client.ask("INFO raft").text();
+        let info = client.run("INFO raft").text();
         field(&info, "raft_purged_index").unwrap() != "0"
     });
     node.stop();
@@ -114,6 +114,6 @@ fn the_version_is_recorded_while_legacy_entries_remain() {
 fn a_later_directory_without_its_version_file_is_refused() {
     let fixture = Fixture::unpack("1286908", "segment-log");
     std::fs::remove_file(fixture.directory(0).join("version")).unwrap();
-    let output = fixture.start(1).wait_for_end().output;
+    let output = fixture.start(1).wait_for_exit().output;
     assert!(output.contains("version is missing"), "{output}");
 }

@@ -7,7 +7,7 @@ use quorate::catalog::version::NEWEST;
 
 use super::binary;
 use crate::groups::{
-    await_groups, await_reply, back_up, expect_exit, lose, recover, restore, split_off,
+    await_groups, await_reply, back_up, destroy, expect_exit, recover, restore, split_off,
 };
 use crate::http::{Client, Events};
 use crate::kit::{Cluster, eventually, free_port, integer, program};
@@ -17,7 +17,7 @@ const KEYS: [&str; 2] = ["b", "a"];
 
 /// The indexes of the first `count` increments in a feed, from index `from` on.
 fn increments(client: &Client, from: u64, count: usize) -> Vec<u64> {
-    let mut events = Events::of(client, &format!("/v1/changes?from={from}"));
+    let mut events = Events::open(client, &format!("/v1/changes?from={from}"));
     let next = || Some(events.next());
     let found = std::iter::from_fn(next).filter(|(name, _, data)| {
         assert_eq!(name, "changes", "{data}");
@@ -37,13 +37,13 @@ fn subfolders(folder: &Path) -> BTreeSet<String> {
 #[ignore = "long: builds release d9f6588"]
 fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
     let old = binary("d9f6588");
-    let mut cluster =
-        Cluster::together(7, 1, &["--change-feed-size", "1mb"]).with_cores(&[1, 2, 1, 2, 1, 1, 1]);
+    let mut cluster = Cluster::on_loopback(7, 1, &["--change-feed-size", "1mb"])
+        .with_cores(&[1, 2, 1, 2, 1, 1, 1]);
     cluster.set_program(old.clone());
-    cluster.begin(3);
+    cluster.bootstrap(3);
     split_off(&mut cluster, 3..6, 8192);
-    let clients =
-        [0, 1, 2, 3, 4, 5].map(|node| Client::beside(&cluster.entrance(node), free_port()));
+    let clients = [0, 1, 2, 3, 4, 5]
+        .map(|node| Client::in_namespace_of(&cluster.endpoint(node), free_port()));
     let mut count = 0;
     let mut restart = |cluster: &mut Cluster, node: usize| {
         cluster.kill(node);
@@ -53,7 +53,7 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
         for key in KEYS {
             await_reply(cluster, node, &format!("EXISTS {key}"), ":");
             assert_eq!(
-                cluster.ask(node, &format!("INCR {key}")),
+                cluster.try_run(node, &format!("INCR {key}")),
                 Some(integer(count))
             );
         }
@@ -89,7 +89,7 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
 
     // The upgraded cluster splits again, and replaces a group from the old release's backup.
     split_off(&mut cluster, 6..7, 4096);
-    lose(&mut cluster, &[3, 4, 5]);
+    destroy(&mut cluster, &[3, 4, 5]);
     restore(&cluster, 3, before.path(), &["--slots", "8192-16383"]);
     let flags = format!("--as-group 8192 --join {} --yes", cluster.address(0));
     expect_exit(

@@ -11,15 +11,15 @@ use tempfile::TempDir;
 
 use super::binary;
 use crate::kit::{
-    Connection, Node, PATIENCE, PEER_OFFSET, SMALL, Value, bulk, eventually, field, free_port, ok,
-    program,
+    Connection, Node, PEER_OFFSET, SMALL_LOG, TEST_TIMEOUT, Value, bulk, eventually, field,
+    free_port, ok, program,
 };
 
 /// Three nodes on the loopback, each with a binary of its own.
 struct MixedCluster {
     nodes: [Option<Node>; 3],
     ports: [u16; 3],
-    home: TempDir,
+    temp_dir: TempDir,
     /// Acknowledged writes through each node. Dropping this stops the clients.
     progress: Arc<[AtomicUsize; 3]>,
 }
@@ -37,18 +37,18 @@ impl MixedCluster {
             "--port {port} --cluster-peers {peers} --expect 3 --cluster-secret rolling \
              --cores {cores} --log-backend {backend}"
         );
-        let args: Vec<&str> = line.split(' ').chain(SMALL).collect();
-        let directory = self.home.path().join(node.to_string());
+        let args: Vec<&str> = line.split(' ').chain(SMALL_LOG).collect();
+        let directory = self.temp_dir.path().join(node.to_string());
         self.nodes[node] = Some(Node::start_prepared(binary, &directory, &args, |_| {}));
     }
 
-    fn ask(&self, node: usize, line: &str) -> Option<Value> {
-        let mut connection = Connection::open(self.ports[node], PATIENCE).ok()?;
+    fn query(&self, node: usize, line: &str) -> Option<Value> {
+        let mut connection = Connection::open(self.ports[node], TEST_TIMEOUT).ok()?;
         connection.call(&line.split(' ').collect::<Vec<_>>()).ok()
     }
 
     fn info(&self, node: usize, name: &str) -> Option<String> {
-        field(&self.ask(node, "INFO raft")?.text(), name).map(String::from)
+        field(&self.query(node, "INFO raft")?.text(), name).map(String::from)
     }
 
     fn number(&self, node: usize, name: &str) -> u64 {
@@ -89,7 +89,7 @@ impl MixedCluster {
         self.await_writes();
         let id = self.info(node, "raft_node_id").unwrap();
         eventually("a leadership transfer", || {
-            self.ask(node, &format!("RAFT TRANSFER {id}"));
+            self.query(node, &format!("RAFT TRANSFER {id}"));
             self.info(node, "raft_role").as_deref() == Some("leader")
         });
         self.await_writes();
@@ -103,17 +103,17 @@ impl MixedCluster {
                 "--port {port} --join 127.0.0.1:{} --join-as learner --cluster-secret rolling --cores 2",
                 self.ports[0]
             );
-            let args: Vec<&str> = line.split(' ').chain(SMALL).collect();
-            let directory = self.home.path().join(port.to_string());
+            let args: Vec<&str> = line.split(' ').chain(SMALL_LOG).collect();
+            let directory = self.temp_dir.path().join(port.to_string());
             Node::start_prepared(program(), &directory, &args, |_| {})
         });
         let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
         eventually("the split", || {
-            self.ask(1, &format!("RAFT SPLIT {addresses} SLOT 8192")) == Some(ok())
+            self.query(1, &format!("RAFT SPLIT {addresses} SLOT 8192")) == Some(ok())
         });
         self.await_writes();
         eventually("the drop of the other group's keys", || {
-            self.ask(0, "KEYS list:*").unwrap().elements().len() < 3
+            self.query(0, "KEYS list:*").unwrap().elements().len() < 3
         });
         learners
     }
@@ -125,7 +125,7 @@ impl MixedCluster {
             let (mut acknowledged, mut connection) = (Vec::new(), None);
             for number in (0u64..).take_while(|_| progress.strong_count() > 0) {
                 std::thread::sleep(Duration::from_millis(2));
-                let open = || Connection::open(port, PATIENCE).ok();
+                let open = || Connection::open(port, TEST_TIMEOUT).ok();
                 let Some(mut client) = connection.take().or_else(open) else {
                     continue;
                 };
@@ -165,7 +165,7 @@ fn upgrade_from(release: &str) {
     let mut cluster = MixedCluster {
         nodes: [None, None, None],
         ports: [(); 3].map(|()| free_port()),
-        home: tempfile::tempdir().unwrap(),
+        temp_dir: tempfile::tempdir().unwrap(),
         progress: Arc::default(),
     };
     (0..3).for_each(|node| cluster.start(node, old));
@@ -176,10 +176,10 @@ fn upgrade_from(release: &str) {
     // Nodes of 1286908 cannot read this payload of 1d47c92, and must get the value anyway.
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let restore = [&b"RESTORE"[..], b"restored", b"0", payload, b"REPLACE"];
-    let mut client = Connection::open(cluster.ports[0], PATIENCE).unwrap();
+    let mut client = Connection::open(cluster.ports[0], TEST_TIMEOUT).unwrap();
     eventually("RESTORE", || client.call(&restore).unwrap() == ok());
     eventually("its value", || {
-        cluster.ask(2, "GET restored") == Some(bulk("v"))
+        cluster.query(2, "GET restored") == Some(bulk("v"))
     });
 
     for (node, binary) in [(1, new), (1, old), (0, old), (0, new), (1, new), (2, new)] {
@@ -189,14 +189,14 @@ fn upgrade_from(release: &str) {
         (0..3).all(|node| cluster.number(node, "raft_cluster_version") == u64::from(NEWEST))
     });
     let _learners = cluster.split();
-    assert_eq!(cluster.ask(0, "GET restored"), Some(bulk("v")));
+    assert_eq!(cluster.query(0, "GET restored"), Some(bulk("v")));
     cluster.progress = Arc::default();
     for (list, client) in clients.into_iter().enumerate() {
         let acknowledged = client.join().unwrap();
         eprintln!("client {list}: {} acknowledged writes", acknowledged.len());
         for node in 0..3 {
             let found = cluster
-                .ask(node, &format!("LRANGE list:{list} 0 -1"))
+                .query(node, &format!("LRANGE list:{list} 0 -1"))
                 .unwrap();
             let found = found
                 .elements()
@@ -211,7 +211,7 @@ fn upgrade_from(release: &str) {
         }
     }
     eventually("equal digests", || {
-        let [a, b, c] = [0, 1, 2].map(|node| cluster.ask(node, "DEBUG DIGEST"));
+        let [a, b, c] = [0, 1, 2].map(|node| cluster.query(node, "DEBUG DIGEST"));
         matches!(a, Some(Value::Simple(_))) && a == b && b == c
     });
 }

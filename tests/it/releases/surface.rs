@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::RELEASES;
 use super::fixture::path;
-use crate::http::{self, Answer};
+use crate::http::{self, HttpResponse};
 use crate::kit::{Server, Value, program};
 
 // Compiling these unchanged is the check.
@@ -28,14 +28,17 @@ fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
     let read = |release| std::fs::read_to_string(path(release, "surface.txt")).unwrap();
     let text = RELEASES.map(read).concat();
     let items = text.lines().filter_map(|line| line.strip_prefix(kind));
-    let (kept, gone): (Vec<_>, Vec<_>) = items.map(str::trim).partition(|item| exists(item));
-    assert!(gone.is_empty() && !kept.is_empty(), "{kind} gone: {gone:?}");
+    let (present, missing): (Vec<_>, Vec<_>) = items.map(str::trim).partition(|item| exists(item));
+    assert!(
+        missing.is_empty() && !present.is_empty(),
+        "{kind} gone: {missing:?}"
+    );
 }
 
 #[test]
 fn every_command_exists_and_accepts_its_arity() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     expect_all("command", |item| {
         let (name, arity) = item.split_once(' ').unwrap();
         let released: i64 = arity.parse().unwrap();
@@ -52,7 +55,7 @@ fn every_command_exists_and_accepts_its_arity() {
 #[test]
 fn every_setting_exists() {
     let server = Server::start(1, &[]);
-    let mut wire = server.wire();
+    let mut wire = server.client();
     expect_all("setting", |name| {
         wire.call(&["CONFIG", "GET", name]).elements().len() == 2
     });
@@ -70,9 +73,9 @@ fn every_flag_exists() {
 #[test]
 fn every_http_route_answers() {
     let (server, client) = http::start(&["--change-feed-size", "1mb"]);
-    let client = client.with("Content-Type", "application/json");
+    let client = client.with_header("Content-Type", "application/json");
     expect_all("route", |route| {
-        server.wire().run("SET k v");
+        server.client().run("SET k v");
         let line = route
             .replace("{key}", "k")
             .replace("/subscribe", "/subscribe?channel=c");
@@ -81,7 +84,7 @@ fn every_http_route_answers() {
         } else {
             ""
         };
-        let answer = Answer::head(&mut client.send(&line, body.as_bytes())).unwrap();
-        (200..300).contains(&answer.status)
+        let response = HttpResponse::head(&mut client.send(&line, body.as_bytes())).unwrap();
+        (200..300).contains(&response.status)
     });
 }

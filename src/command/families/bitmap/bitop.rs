@@ -9,7 +9,7 @@ use crate::resp::{Args, Error, Reply};
 use crate::value::{Text, Value};
 
 use super::bytes_of;
-use super::vector::widened;
+use super::vector::with_simd;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -64,7 +64,7 @@ impl Operation {
             Operation::And => fold(sources, length, |a, b| a & b),
             Operation::Or => fold(sources, length, |a, b| a | b),
             Operation::Xor => fold(sources, length, |a, b| a ^ b),
-            Operation::Not => widened(|| first[0].iter().map(|byte| !byte).collect()),
+            Operation::Not => with_simd(|| first[0].iter().map(|byte| !byte).collect()),
             Operation::Diff => against(&first[0], others, length, |others, first| first & !others),
             Operation::Diff1 => against(&first[0], others, length, |others, first| others & !first),
             Operation::AndOr => against(&first[0], others, length, |others, first| first & others),
@@ -107,7 +107,7 @@ fn against(
 
 fn merge(result: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
     let (common, beyond) = result.split_at_mut(source.len());
-    widened(
+    with_simd(
         #[inline(always)]
         || {
             for (byte, other) in common.iter_mut().zip(source) {

@@ -13,22 +13,22 @@ pub fn get(bytes: &[u8], offset: usize) -> bool {
 
 /// How many bits of `range`, which lies within, are set. O(bytes).
 pub fn count(bytes: &[u8], range: Range<usize>) -> usize {
-    let whole = range.start.next_multiple_of(8)..range.end / 8 * 8;
-    if whole.start >= whole.end {
+    let aligned = range.start.next_multiple_of(8)..range.end / 8 * 8;
+    if aligned.start >= aligned.end {
         return range.filter(|&offset| get(bytes, offset)).count();
     }
-    let edges = (range.start..whole.start).chain(whole.end..range.end);
+    let edges = (range.start..aligned.start).chain(aligned.end..range.end);
     let at_edges = edges.filter(|&offset| get(bytes, offset)).count();
-    at_edges + vector::count_ones(&bytes[whole.start / 8..whole.end / 8])
+    at_edges + vector::count_ones(&bytes[aligned.start / 8..aligned.end / 8])
 }
 
 /// The first place in `range`, which lies within, where the bit is `bit`. O(bytes).
 pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
-    let passed = if bit { 0 } else { 0xFF };
+    let skip_byte = if bit { 0 } else { 0xFF };
     let mut offset = range.start;
     while offset < range.end {
-        if offset.is_multiple_of(8) && bytes[offset / 8] == passed {
-            offset += 8 * vector::run_length(&bytes[offset / 8..range.end.div_ceil(8)], passed);
+        if offset.is_multiple_of(8) && bytes[offset / 8] == skip_byte {
+            offset += 8 * vector::run_length(&bytes[offset / 8..range.end.div_ceil(8)], skip_byte);
         } else if get(bytes, offset) == bit {
             return Some(offset);
         } else {
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counting_and_finding_agree_with_looking_at_each_bit() {
+    fn count_and_position_match_a_bit_by_bit_scan() {
         let bytes: Vec<u8> = (0..40u32).map(|n| ((n * n * 37) >> 3) as u8).collect();
         let bytes = [&[0; 11][..], &bytes, &[0xFF; 9]].concat();
         for start in 0..bytes.len() * 8 {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_read_back() {
+    fn fields_round_trip_and_leave_other_bits_unchanged() {
         for offset in 0..20 {
             for width in 1..=64 {
                 let mut bytes = [0xA5; 16];

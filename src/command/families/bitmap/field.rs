@@ -29,8 +29,8 @@ impl Width {
             _ => return None,
         };
         let bits = parse_int(digits)?;
-        let most = if signed { 64 } else { 63 };
-        (1..=most).contains(&bits).then_some(Width {
+        let max = if signed { 64 } else { 63 };
+        (1..=max).contains(&bits).then_some(Width {
             signed,
             bits: bits as u32,
         })
@@ -48,15 +48,15 @@ impl Width {
 
     /// The number that is kept for `number`; `None` when it does not fit and must not be kept.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
-        let (least, most) = if self.signed {
+        let (min, max) = if self.signed {
             (-(1i128 << (self.bits - 1)), (1i128 << (self.bits - 1)) - 1)
         } else {
             (0, (1i128 << self.bits) - 1)
         };
-        let kept = number.clamp(least, most);
+        let clamped = number.clamp(min, max);
         match overflow {
-            _ if kept == number => Some(kept as i64),
-            Overflow::Saturate => Some(kept as i64),
+            _ if clamped == number => Some(clamped as i64),
+            Overflow::Saturate => Some(clamped as i64),
             Overflow::Wrap => {
                 let mask = u64::MAX >> (64 - self.bits);
                 Some(self.value(number as u64 & mask))
@@ -116,8 +116,8 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
     let mut overflow = Overflow::Wrap;
     let mut at = 2;
     while at < args.len() {
-        let left = args.len() - at - 1;
-        if args.is(at, "overflow") && left >= 1 {
+        let remaining = args.len() - at - 1;
+        if args.is(at, "overflow") && remaining >= 1 {
             overflow = match args.get(at + 1).to_ascii_lowercase().as_slice() {
                 b"wrap" => Overflow::Wrap,
                 b"sat" => Overflow::Saturate,
@@ -128,9 +128,9 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
             continue;
         }
         let action: fn(i64) -> Action = match args.get(at).to_ascii_lowercase().as_slice() {
-            b"get" if left >= 2 => |_| Action::Get,
-            b"set" if left >= 3 => Action::Set,
-            b"incrby" if left >= 3 => Action::IncrBy,
+            b"get" if remaining >= 2 => |_| Action::Get,
+            b"set" if remaining >= 3 => Action::Set,
+            b"incrby" if remaining >= 3 => Action::IncrBy,
             _ => return Err(Error::SYNTAX),
         };
         let width = Width::parse(args.get(at + 1)).ok_or(Error::fixed(
@@ -182,7 +182,7 @@ fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> O
         let Operation { width, offset, .. } = *operation;
         let field = bits::get_field(&bytes_of(context.peek_string(key)?), offset, width.bits);
         let before = width.value(field);
-        let Some((after, answer)) = operation.apply(before) else {
+        let Some((after, result)) = operation.apply(before) else {
             replies.push(Reply::Null);
             continue;
         };
@@ -191,7 +191,7 @@ fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> O
         {
             bits::set_field(text.make_mut(), offset, width.bits, after as u64);
         }
-        replies.push(Reply::Int(answer));
+        replies.push(Reply::Int(result));
     }
     Ok(Reply::Array(replies))
 }

@@ -109,11 +109,11 @@ impl Range {
     /// The places in bits, of a string of `length` bytes.
     fn resolve(&self, length: usize) -> std::ops::Range<usize> {
         let length = length as i64 * if self.in_bits { 8 } else { 1 };
-        let place = |index: i64| match index {
+        let absolute = |index: i64| match index {
             ..0 => (length + index.max(-length)).max(0),
             _ => index,
         };
-        let (first, last) = (place(self.first), place(self.last.unwrap_or(-1)));
+        let (first, last) = (absolute(self.first), absolute(self.last.unwrap_or(-1)));
         let last = last.min(length - 1);
         if first > last {
             return 0..0;
@@ -157,7 +157,7 @@ fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     drop(bytes);
     context.sink.scanned = found.unwrap_or(range.end).saturating_sub(range.start) / 2048;
     Ok(Reply::Int(match found {
-        Some(place) => place as i64,
+        Some(position) => position as i64,
         // A string whose end was not named goes on with zeros.
         None if !bit && given.last.is_none() && !range.is_empty() => range.end as i64,
         None => -1,

@@ -25,7 +25,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(setbit),
         since: "2.2.0",
         summary: "Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.",
-        ..spec(350, "setbit", 4, WRITE.or(Flags::BY_NUMBER))
+        ..spec(350, "setbit", 4, WRITE.or(Flags::VARIABLE_COST))
     },
     Spec {
         handler: Some(getbit),

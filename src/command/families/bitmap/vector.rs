@@ -24,7 +24,7 @@ fn count_ones_portable(bytes: &[u8]) -> usize {
 
 /// The number of leading bytes that equal `byte`.
 pub fn run_length(bytes: &[u8], byte: u8) -> usize {
-    widened(
+    with_simd(
         #[inline(always)]
         || {
             // No early exit within a block, so that it is vectorized.
@@ -46,7 +46,7 @@ pub fn run_length(bytes: &[u8], byte: u8) -> usize {
 
 /// Runs `work` compiled for the widest vectors of this CPU, as far as it is inlined.
 #[inline(always)]
-pub fn widened<R>(work: impl FnOnce() -> R) -> R {
+pub fn with_simd<R>(work: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the CPU has it.
@@ -118,7 +118,7 @@ mod tests {
     use crate::command::Rng;
 
     #[test]
-    fn vectors_agree_with_single_bytes_at_any_length_and_alignment() {
+    fn simd_matches_scalar_at_any_length_and_alignment() {
         let mut rng = Rng::new(1);
         let random: Vec<u8> = (0..70_000).map(|_| rng.number() as u8).collect();
         for bytes in [random, vec![0xFF; 70_000]] {

@@ -8,7 +8,7 @@ const MAP_METRES: f64 = 20_037_726.37;
 
 /// The cell in the middle and those around it, in the order in which Redis reads them: rows up, and columns
 /// to the east.
-const AROUND: [(i64, i64); 9] = [
+const NEIGHBOURS: [(i64, i64); 9] = [
     (0, 0),
     (1, 0),
     (-1, 0),
@@ -48,11 +48,11 @@ impl Area {
             Shape::Box { height, .. } if north_south > height / 2.0 => None,
             Shape::Box { width, .. } => {
                 // To the meridian of the centre, along the place's own latitude.
-                let beside = Point {
+                let on_meridian = Point {
                     longitude: self.origin.point.longitude,
                     ..point
                 };
-                let east_west = Origin::new(point).distance_to(beside);
+                let east_west = Origin::new(point).distance_to(on_meridian);
                 (east_west <= width / 2.0).then(|| self.origin.distance_to(point))
             }
         }
@@ -60,7 +60,7 @@ impl Area {
 
     /// Cells that hold all places of the area, and as little else as a few cells allow.
     pub fn cells(&self) -> Vec<Cell> {
-        let (up, across) = self.reach();
+        let (up, across) = self.extent();
         let mut steps = self.steps();
         // A neighbour reaches at least as far as it is wide.
         while steps > 1 && (width(steps, LATITUDE_MAX) < up || width(steps, LONGITUDE_MAX) < across)
@@ -74,16 +74,16 @@ impl Area {
         let last = (1u32 << steps) - 1;
         let centre = self.origin.point.cell(steps);
         let (row, column) = (centre.row.min(last), centre.column.min(last));
-        let rows = reached(latitude, up, row, width(steps, LATITUDE_MAX), LATITUDE_MAX);
-        let columns = reached(
+        let rows = overlapping_offsets(latitude, up, row, width(steps, LATITUDE_MAX), LATITUDE_MAX);
+        let columns = overlapping_offsets(
             longitude,
             across,
             column,
             width(steps, LONGITUDE_MAX),
             LONGITUDE_MAX,
         );
-        let mut cells = Vec::with_capacity(AROUND.len());
-        for (north, east) in AROUND {
+        let mut cells = Vec::with_capacity(NEIGHBOURS.len());
+        for (north, east) in NEIGHBOURS {
             let row = i64::from(row) + north;
             // Columns go round the earth, rows end.
             let column = (i64::from(column) + east) as u32 & last;
@@ -102,7 +102,7 @@ impl Area {
     }
 
     /// How far the area reaches from its centre, in degrees of latitude and of longitude.
-    fn reach(&self) -> (f64, f64) {
+    fn extent(&self) -> (f64, f64) {
         let latitude = self.origin.point.latitude.abs().to_radians();
         let (up, across) = match self.shape {
             Shape::Circle { radius } => {
@@ -157,16 +157,16 @@ impl Area {
 }
 
 /// Which of the neighbours before (-1) and behind (1) a row or column of this width the area reaches, from
-/// `centre` in that one up to `reach` degrees.
-fn reached(
+/// `centre` in that one up to `extent` degrees.
+fn overlapping_offsets(
     centre: f64,
-    reach: f64,
+    extent: f64,
     at: u32,
     width: f64,
-    most: f64,
+    max_degrees: f64,
 ) -> std::ops::RangeInclusive<i64> {
-    let begin = -most + f64::from(at) * width;
-    let before = centre - reach < begin;
-    let behind = centre + reach >= begin + width;
-    -i64::from(before)..=i64::from(behind)
+    let start = -max_degrees + f64::from(at) * width;
+    let before = centre - extent < start;
+    let after = centre + extent >= start + width;
+    -i64::from(before)..=i64::from(after)
 }

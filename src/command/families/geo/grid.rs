@@ -46,8 +46,8 @@ impl Point {
     pub fn of_score(score: f64) -> Point {
         let bits = score as u64;
         Point {
-            longitude: middle(gathered(bits >> 1), LONGITUDE_MAX),
-            latitude: middle(gathered(bits), LATITUDE_MAX),
+            longitude: middle(compact(bits >> 1), LONGITUDE_MAX),
+            latitude: middle(compact(bits), LATITUDE_MAX),
         }
     }
 
@@ -57,14 +57,14 @@ impl Point {
     }
 
     fn cell_of(self, steps: u32, latitude_max: f64) -> Cell {
-        let place = |degrees: f64, most: f64| {
-            let share = (degrees + most) / (2.0 * most);
-            (share * (1u64 << steps) as f64) as u32
+        let index = |degrees: f64, max_degrees: f64| {
+            let fraction = (degrees + max_degrees) / (2.0 * max_degrees);
+            (fraction * (1u64 << steps) as f64) as u32
         };
         Cell {
             steps,
-            column: place(self.longitude, LONGITUDE_MAX),
-            row: place(self.latitude, latitude_max),
+            column: index(self.longitude, LONGITUDE_MAX),
+            row: index(self.latitude, latitude_max),
         }
     }
 
@@ -97,18 +97,19 @@ impl Cell {
     }
 }
 
-/// Degrees from one end of a grid's cell to the other, where the whole map reaches `most` to each side.
-pub fn width(steps: u32, most: f64) -> f64 {
-    2.0 * most / (1u64 << steps) as f64
+/// Degrees from one end of a grid's cell to the other, where the whole map reaches `max_degrees` to each side.
+pub fn width(steps: u32, max_degrees: f64) -> f64 {
+    2.0 * max_degrees / (1u64 << steps) as f64
 }
 
 /// The middle between the borders of a row or column of the finest grid, in Redis' order of operations.
 #[inline]
-fn middle(place: u32, most: f64) -> f64 {
-    let border = |place: f64| -most + place / (1u64 << STEPS_MAX) as f64 * (2.0 * most);
-    let place = f64::from(place);
-    let middle = (border(place) + border(place + 1.0)) / 2.0;
-    middle.clamp(-most, most)
+fn middle(index: u32, max_degrees: f64) -> f64 {
+    let border =
+        |index: f64| -max_degrees + index / (1u64 << STEPS_MAX) as f64 * (2.0 * max_degrees);
+    let index = f64::from(index);
+    let middle = (border(index) + border(index + 1.0)) / 2.0;
+    middle.clamp(-max_degrees, max_degrees)
 }
 
 /// Puts a zero before each bit.
@@ -124,7 +125,7 @@ fn spread(bits: u32) -> u64 {
 
 /// Takes every second bit, the lowest first.
 #[inline]
-fn gathered(bits: u64) -> u32 {
+fn compact(bits: u64) -> u32 {
     let mut bits = bits & 0x5555_5555_5555_5555;
     bits = (bits | bits >> 1) & 0x3333_3333_3333_3333;
     bits = (bits | bits >> 2) & 0x0F0F_0F0F_0F0F_0F0F;

@@ -12,7 +12,7 @@
 mod area;
 mod distance;
 mod grid;
-mod place;
+mod points;
 mod polygon;
 mod request;
 mod search;
@@ -36,24 +36,24 @@ const SEARCH_COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements i
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
-        handler: Some(place::geoadd),
+        handler: Some(points::geoadd),
         complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
         summary: "Adds one or more members to a geospatial index. The key is created if it doesn't exist.",
         ..spec(660, "geoadd", -5, Flags::GROW)
     },
     Spec {
-        handler: Some(place::geodist),
+        handler: Some(points::geodist),
         summary: "Returns the distance between two members of a geospatial index.",
         ..spec(661, "geodist", -4, Flags::READ)
     },
     Spec {
-        handler: Some(place::geohash),
+        handler: Some(points::geohash),
         complexity: "O(1) for each member requested.",
         summary: "Returns members from a geospatial index as geohash strings.",
         ..spec(662, "geohash", -2, Flags::READ)
     },
     Spec {
-        handler: Some(place::GEOPOS),
+        handler: Some(points::GEOPOS),
         complexity: "O(1) for each member requested.",
         summary: "Returns the longitude and latitude of members from a geospatial index.",
         ..spec(663, "geopos", -2, Flags::READ)

@@ -6,7 +6,7 @@ use crate::resp::{Args, Error, parse_int};
 
 use super::distance::Origin;
 use super::grid::{Cell, Point, STEPS_MAX};
-use super::place::point;
+use super::points::point;
 
 /// Most rows, and most columns, of the cells that cover a polygon.
 const COVER_SPAN: u32 = 3;

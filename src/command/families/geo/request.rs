@@ -1,19 +1,19 @@
 //! Parses search arguments.
 
 use crate::command::families::argument::integer;
-use crate::command::spec::Reach;
+use crate::command::spec::KeyScope;
 use crate::resp::{Args, Error, parse_double};
 use crate::value::SortedSet;
 
 use super::area::Shape;
 use super::distance;
 use super::grid::Point;
-use super::place::point;
+use super::points::point;
 use super::polygon::Polygon;
 
 /// Which command it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum GeoCommand {
     /// `GEORADIUS`: the centre is a place.
     Radius { may_store: bool },
     /// `GEORADIUSBYMEMBER`: the centre is a member.
@@ -46,7 +46,7 @@ pub struct Request<'a> {
     pub any: bool,
     pub with_distance: bool,
     pub with_score: bool,
-    pub with_place: bool,
+    pub with_coordinates: bool,
     /// Where the members go.
     pub store: Option<&'a [u8]>,
     /// They are stored with their distances as scores.
@@ -54,18 +54,18 @@ pub struct Request<'a> {
     /// Whether the centre was given as a member.
     by_member: bool,
     /// Whether the cluster version has `BYPOLYGON`.
-    knows_polygons: bool,
+    supports_polygons: bool,
 }
 
-impl Form {
+impl GeoCommand {
     fn is_search(self) -> bool {
-        matches!(self, Form::Search | Form::SearchStore)
+        matches!(self, GeoCommand::Search | GeoCommand::SearchStore)
     }
 
-    fn may_store_anywhere(self) -> bool {
+    fn has_store_option(self) -> bool {
         matches!(
             self,
-            Form::Radius { may_store: true } | Form::RadiusByMember { may_store: true }
+            GeoCommand::Radius { may_store: true } | GeoCommand::RadiusByMember { may_store: true }
         )
     }
 }
@@ -76,94 +76,96 @@ impl<'a> Request<'a> {
     /// # Errors
     /// As Redis, and in its order.
     pub fn parse(
-        form: Form,
+        command: GeoCommand,
         set: Option<&SortedSet>,
         args: Args<'a>,
-        knows_polygons: bool,
+        supports_polygons: bool,
     ) -> Result<Self, Error> {
         let mut request = Request {
             unit: 1.0,
-            knows_polygons,
+            supports_polygons,
             ..Request::default()
         };
-        let mut at = match form {
-            Form::Radius { .. } => {
+        let mut at = match command {
+            GeoCommand::Radius { .. } => {
                 request.centre = Some(point(args, 2)?);
                 request.circle(args, 4)?;
                 6
             }
-            Form::RadiusByMember { .. } => {
+            GeoCommand::RadiusByMember { .. } => {
                 if set.is_some() {
-                    request.centre = place_of(set, args.get(2))?;
+                    request.centre = position_of(set, args.get(2))?;
                     request.circle(args, 3)?;
                 }
                 5
             }
-            Form::Search => 2,
-            Form::SearchStore => {
+            GeoCommand::Search => 2,
+            GeoCommand::SearchStore => {
                 request.store = Some(args.get(1));
                 3
             }
         };
         while at < args.len() {
-            at += 1 + request.take(form, set, args, at)?;
+            at += 1 + request.parse_option(command, set, args, at)?;
         }
-        request.check(form, args)?;
+        request.check(command, args)?;
         Ok(request)
     }
 
     /// Takes the option at `at`. Answers how many arguments belong to it.
-    fn take(
+    fn parse_option(
         &mut self,
-        form: Form,
+        command: GeoCommand,
         set: Option<&SortedSet>,
         args: Args<'a>,
         at: usize,
     ) -> Result<usize, Error> {
-        let behind = args.len() - at - 1;
+        let remaining = args.len() - at - 1;
         // A polygon takes the place of both the centre and the shape.
-        let is_search = form.is_search() && self.polygon.is_none();
+        let is_search = command.is_search() && self.polygon.is_none();
         let has_area = self.centre.is_some() || self.by_member || self.shape.is_some();
         let is_box = matches!(self.shape, Some(Shape::Box { .. }));
         let is_circle = matches!(self.shape, Some(Shape::Circle { .. }));
-        let has_place = self.centre.is_some() && !self.by_member;
+        let has_coordinates = self.centre.is_some() && !self.by_member;
         match args.get(at).to_ascii_lowercase().as_slice() {
             b"withdist" => self.with_distance = true,
             b"withhash" => self.with_score = true,
-            b"withcoord" => self.with_place = true,
+            b"withcoord" => self.with_coordinates = true,
             b"any" => self.any = true,
             b"asc" => self.order = Some(Order::NearestFirst),
             b"desc" => self.order = Some(Order::FarthestFirst),
-            b"count" if behind >= 1 => {
+            b"count" if remaining >= 1 => {
                 let count = usize::try_from(integer(args.get(at + 1))?).ok();
                 let count = count.filter(|count| *count > 0);
                 self.count = count.ok_or(Error::fixed("ERR COUNT must be > 0"))?;
                 return Ok(1);
             }
-            word @ (b"store" | b"storedist") if form.may_store_anywhere() && behind >= 1 => {
+            word @ (b"store" | b"storedist") if command.has_store_option() && remaining >= 1 => {
                 self.store = Some(args.get(at + 1));
                 self.store_distance = word == b"storedist";
                 return Ok(1);
             }
-            b"storedist" if form == Form::SearchStore => self.store_distance = true,
-            b"frommember" if is_search && behind >= 1 && !has_place => {
-                self.centre = place_of(set, args.get(at + 1))?;
+            b"storedist" if command == GeoCommand::SearchStore => self.store_distance = true,
+            b"frommember" if is_search && remaining >= 1 && !has_coordinates => {
+                self.centre = position_of(set, args.get(at + 1))?;
                 self.by_member = true;
                 return Ok(1);
             }
-            b"fromlonlat" if is_search && behind >= 2 && !self.by_member => {
+            b"fromlonlat" if is_search && remaining >= 2 && !self.by_member => {
                 self.centre = Some(point(args, at + 1)?);
                 return Ok(2);
             }
-            b"byradius" if is_search && behind >= 2 && !is_box => {
+            b"byradius" if is_search && remaining >= 2 && !is_box => {
                 self.circle(args, at + 1)?;
                 return Ok(2);
             }
-            b"bybox" if is_search && behind >= 3 && !is_circle => {
+            b"bybox" if is_search && remaining >= 3 && !is_circle => {
                 self.rectangle(args, at + 1)?;
                 return Ok(3);
             }
-            b"bypolygon" if form.is_search() && self.knows_polygons && behind >= 2 && !has_area => {
+            b"bypolygon"
+                if command.is_search() && self.supports_polygons && remaining >= 2 && !has_area =>
+            {
                 let polygon = self.polygon.insert(Polygon::parse(args, at + 1)?);
                 return Ok(polygon.argument_count());
             }
@@ -201,10 +203,11 @@ impl<'a> Request<'a> {
     }
 
     /// Whether the options go with each other.
-    fn check(&self, form: Form, args: Args<'_>) -> Result<(), Error> {
-        if self.store.is_some() && (self.with_distance || self.with_score || self.with_place) {
-            let what = match form {
-                Form::SearchStore => "GEOSEARCHSTORE",
+    fn check(&self, command: GeoCommand, args: Args<'_>) -> Result<(), Error> {
+        if self.store.is_some() && (self.with_distance || self.with_score || self.with_coordinates)
+        {
+            let what = match command {
+                GeoCommand::SearchStore => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
             return Err(Error::new(format!(
@@ -212,7 +215,7 @@ impl<'a> Request<'a> {
             )));
         }
         let name = || args.get(0).escape_ascii();
-        let needs_area = form.is_search() && self.polygon.is_none();
+        let needs_area = command.is_search() && self.polygon.is_none();
         if needs_area && self.centre.is_none() && !self.by_member {
             return Err(Error::new(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {}",
@@ -237,25 +240,25 @@ fn length(argument: &[u8], text: &'static str) -> Result<f64, Error> {
 }
 
 /// Where a member of `set` is; `None` where there is no set.
-fn place_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, Error> {
+fn position_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, Error> {
     let Some(set) = set else { return Ok(None) };
     let score = set.score(member);
-    let place = score.map(Point::of_score);
+    let position = score.map(Point::of_score);
     let text = "ERR could not decode requested zset member";
-    place.map(Some).ok_or(Error::fixed(text))
+    position.map(Some).ok_or(Error::fixed(text))
 }
 
 /// The keys of `GEORADIUS`: what is searched, and where the result goes.
-pub fn keys_of_radius(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+pub fn keys_of_radius(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     keys_of(args, 6, found)
 }
 
-pub fn keys_of_radius_by_member(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+pub fn keys_of_radius_by_member(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     keys_of(args, 5, found)
 }
 
 /// The last `STORE` counts, from argument `from` on.
-fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> Reach {
+fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> KeyScope {
     if args.len() > 1 {
         found.push(1);
     }
@@ -269,5 +272,5 @@ fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> Reach {
         at += 1 + usize::from(has_value);
     }
     found.extend(store);
-    Reach::Named
+    KeyScope::Named
 }

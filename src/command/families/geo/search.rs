@@ -12,11 +12,11 @@ use crate::value::{Kind, SortedSet};
 use super::area::Area;
 use super::distance::{self, Origin};
 use super::grid::{Cell, Point, SCORES_END};
-use super::place;
-use super::request::{Form, Order, Request};
+use super::points;
+use super::request::{GeoCommand, Order, Request};
 
 /// A member that lies in the area.
-struct Found<'s> {
+struct GeoMatch<'s> {
     member: &'s [u8],
     score: f64,
     point: Point,
@@ -25,47 +25,62 @@ struct Found<'s> {
 }
 
 pub(super) fn georadius<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    search(context, args, Form::Radius { may_store: true })
+    search(context, args, GeoCommand::Radius { may_store: true })
 }
 
 pub(super) fn georadius_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    search(context, args, Form::Radius { may_store: false })
+    search(context, args, GeoCommand::Radius { may_store: false })
 }
 
 pub(super) fn georadiusbymember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    search(context, args, Form::RadiusByMember { may_store: true })
+    search(
+        context,
+        args,
+        GeoCommand::RadiusByMember { may_store: true },
+    )
 }
 
 pub(super) fn georadiusbymember_ro<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
 ) -> Outcome<'k> {
-    search(context, args, Form::RadiusByMember { may_store: false })
+    search(
+        context,
+        args,
+        GeoCommand::RadiusByMember { may_store: false },
+    )
 }
 
-pub(super) const GEOSEARCH: Handler = |context, args| search(context, args, Form::Search);
-pub(super) const GEOSEARCHSTORE: Handler = |context, args| search(context, args, Form::SearchStore);
+pub(super) const GEOSEARCH: Handler = |context, args| search(context, args, GeoCommand::Search);
+pub(super) const GEOSEARCHSTORE: Handler =
+    |context, args| search(context, args, GeoCommand::SearchStore);
 
-fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outcome<'k> {
-    let source = args.get(if form == Form::SearchStore { 2 } else { 1 });
+fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, command: GeoCommand) -> Outcome<'k> {
+    let source = args.get(if command == GeoCommand::SearchStore {
+        2
+    } else {
+        1
+    });
     let (resp3, limits) = (context.resp3, context.catalog.encodings());
     let set = context.read::<SortedSet>(source)?;
-    let request = Request::parse(form, set, args, context.since(version::SECOND))?;
+    let request = Request::parse(command, set, args, context.since(version::SECOND))?;
     if context.in_script {
         context.sink.scanned = steps(context.peek::<SortedSet>(source)?, &request);
     }
     let Some(destination) = request.store else {
         let found = find(context.peek::<SortedSet>(source)?, &request);
-        let replies = found.into_iter().map(|one| show(one, &request, resp3));
+        let replies = found
+            .into_iter()
+            .map(|hit| match_reply(hit, &request, resp3));
         return Ok(Reply::Array(replies.collect()));
     };
     let mut result = SortedSet::default();
-    for one in find(context.peek::<SortedSet>(source)?, &request) {
+    for hit in find(context.peek::<SortedSet>(source)?, &request) {
         let score = match request.store_distance {
-            true => one.distance / request.unit,
-            false => one.score,
+            true => hit.distance / request.unit,
+            false => hit.score,
         };
-        result.insert(one.member, score, limits);
+        result.insert(hit.member, score, limits);
     }
     let len = result.len();
     context.store(destination, result.into_value());
@@ -73,7 +88,7 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, form: Form) -> Outco
 }
 
 /// The members that a request asks for, in its order.
-fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<Found<'s>> {
+fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<GeoMatch<'s>> {
     match (set, &request.polygon, request.centre.zip(request.shape)) {
         (Some(set), Some(polygon), _) => find_in(set, request, &polygon.cells(), |point| {
             polygon.distance_to(point)
@@ -89,7 +104,7 @@ fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<Found<'s>>
 
 /// What a script is charged for a search, in steps along a list: see `script_cost.rs`.
 fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
-    let (cells, each) = match (&request.polygon, request.centre.zip(request.shape)) {
+    let (cells, cost_per_member) = match (&request.polygon, request.centre.zip(request.shape)) {
         (Some(polygon), _) => (polygon.cells(), 4 + polygon.argument_count() / 16),
         (None, Some((centre, shape))) => {
             let origin = Origin::new(centre);
@@ -98,12 +113,12 @@ fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
         (None, None) => return 0,
     };
     let members = |set| ranks(set, &cells).map(|ranks| ranks.len()).sum();
-    let most = if request.any {
+    let limit = if request.any {
         request.count
     } else {
         usize::MAX
     };
-    set.map_or(0, members).min(most) * each
+    set.map_or(0, members).min(limit) * cost_per_member
 }
 
 /// The ranks of the members in `cells`.
@@ -123,12 +138,12 @@ fn find_in<'s>(
     request: &Request<'_>,
     cells: &[Cell],
     distance_to: impl Fn(Point) -> Option<f64>,
-) -> Vec<Found<'s>> {
+) -> Vec<GeoMatch<'s>> {
     let members = ranks(set, cells).flat_map(|ranks| set.range(ranks.start, ranks.end));
     let inside = members.filter_map(|(member, score)| {
         let point = Point::of_score(score);
         let distance = distance_to(point)?;
-        Some(Found {
+        Some(GeoMatch {
             member,
             score,
             point,
@@ -140,13 +155,13 @@ fn find_in<'s>(
         count => count,
     };
     if request.any {
-        let mut found: Vec<Found<'s>> = inside.take(count).collect();
+        let mut found: Vec<GeoMatch<'s>> = inside.take(count).collect();
         if let Some(order) = request.order {
             found.sort_by(|a, b| compare(a, b, order));
         }
         return found;
     }
-    let mut found: Vec<Found<'s>> = inside.collect();
+    let mut found: Vec<GeoMatch<'s>> = inside.collect();
     let by_default = (count < usize::MAX).then_some(Order::NearestFirst);
     if let Some(order) = request.order.or(by_default) {
         if count < found.len() {
@@ -159,29 +174,31 @@ fn find_in<'s>(
 }
 
 /// No two are equal: what is found does not depend on how it is sorted.
-fn compare(a: &Found<'_>, b: &Found<'_>, order: Order) -> Ordering {
+fn compare(a: &GeoMatch<'_>, b: &GeoMatch<'_>, order: Order) -> Ordering {
     let ordering = a.distance.total_cmp(&b.distance);
     let ordering = match order {
         Order::NearestFirst => ordering,
         Order::FarthestFirst => ordering.reverse(),
     };
-    let by_place = || a.score.total_cmp(&b.score);
+    let by_score = || a.score.total_cmp(&b.score);
     ordering
-        .then_with(by_place)
+        .then_with(by_score)
         .then_with(|| a.member.cmp(b.member))
 }
 
 /// A member alone, or with what is asked for besides.
-fn show<'s>(one: Found<'s>, request: &Request<'_>, resp3: bool) -> Reply<'s> {
-    let member = Reply::bulk(one.member);
-    let distance = || distance::reply(one.distance / request.unit);
-    let besides = [
+fn match_reply<'s>(hit: GeoMatch<'s>, request: &Request<'_>, resp3: bool) -> Reply<'s> {
+    let member = Reply::bulk(hit.member);
+    let distance = || distance::reply(hit.distance / request.unit);
+    let extras = [
         request.with_distance.then(distance),
-        request.with_score.then_some(Reply::Int(one.score as i64)),
-        request.with_place.then(|| place::reply(one.point, resp3)),
+        request.with_score.then_some(Reply::Int(hit.score as i64)),
+        request
+            .with_coordinates
+            .then(|| points::reply(hit.point, resp3)),
     ];
     let mut all = vec![member];
-    all.extend(besides.into_iter().flatten());
+    all.extend(extras.into_iter().flatten());
     match all.len() {
         1 => all.remove(0),
         _ => Reply::Array(all),

@@ -4,48 +4,48 @@ use super::area::{Area, Shape};
 use super::distance::{EARTH_RADIUS, Origin};
 use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point, SCORES_END, STEPS_MAX};
 
-fn part(rng: &mut Rng) -> f64 {
+fn random_fraction(rng: &mut Rng) -> f64 {
     rng.below(1 << 30) as f64 / (1 << 30) as f64
 }
 
 /// Anywhere, and often where maps end.
-fn draw_point(rng: &mut Rng) -> Point {
-    let mut draw = |most: f64| match rng.below(6) {
-        0 => most * [-1.0, 1.0, 0.999, -0.999, 0.0][rng.below(5)],
-        _ => most * (2.0 * part(rng) - 1.0),
+fn random_point(rng: &mut Rng) -> Point {
+    let mut coordinate = |max: f64| match rng.below(6) {
+        0 => max * [-1.0, 1.0, 0.999, -0.999, 0.0][rng.below(5)],
+        _ => max * (2.0 * random_fraction(rng) - 1.0),
     };
     Point {
-        longitude: draw(LONGITUDE_MAX),
-        latitude: draw(LATITUDE_MAX),
+        longitude: coordinate(LONGITUDE_MAX),
+        latitude: coordinate(LATITUDE_MAX),
     }
 }
 
 /// From some metres to all of the earth.
-fn draw_length(rng: &mut Rng) -> f64 {
+fn random_length(rng: &mut Rng) -> f64 {
     match rng.below(20) {
         0 => 0.0,
         1 => f64::INFINITY,
-        _ => 4.0 * EARTH_RADIUS * part(rng) / (1u64 << rng.below(20)) as f64,
+        _ => 4.0 * EARTH_RADIUS * random_fraction(rng) / (1u64 << rng.below(20)) as f64,
     }
 }
 
 #[test]
-fn the_cells_of_an_area_hold_all_that_lies_in_it() {
+fn area_cells_cover_every_point_inside() {
     let mut rng = Rng::new(1);
-    let points: Vec<Point> = (0..400).map(|_| draw_point(&mut rng)).collect();
+    let points: Vec<Point> = (0..400).map(|_| random_point(&mut rng)).collect();
     let (mut inside, mut read) = (0, 0);
     for _ in 0..4000 {
         let shape = match rng.below(2) {
             0 => Shape::Circle {
-                radius: draw_length(&mut rng),
+                radius: random_length(&mut rng),
             },
             _ => Shape::Box {
-                width: draw_length(&mut rng),
-                height: draw_length(&mut rng),
+                width: random_length(&mut rng),
+                height: random_length(&mut rng),
             },
         };
         let centre = match rng.below(2) {
-            0 => draw_point(&mut rng),
+            0 => random_point(&mut rng),
             _ => Point::of_score(points[rng.below(points.len())].score()),
         };
         let area = Area {
@@ -67,10 +67,10 @@ fn the_cells_of_an_area_hold_all_that_lies_in_it() {
 }
 
 #[test]
-fn a_score_stands_for_the_place_that_it_was_made_of() {
+fn points_round_trip_through_scores_within_one_cell() {
     let mut rng = Rng::new(2);
     for _ in 0..10_000 {
-        let point = draw_point(&mut rng);
+        let point = random_point(&mut rng);
         let back = Point::of_score(point.score());
         // At the very end of the map a score has a bit too many for all of them to be kept.
         let cells = if point.longitude == LONGITUDE_MAX {
@@ -93,14 +93,18 @@ fn a_score_stands_for_the_place_that_it_was_made_of() {
 }
 
 #[test]
-fn the_cells_of_a_polygon_hold_all_that_lies_in_it() {
+fn polygon_cells_cover_every_point_inside() {
     use super::polygon::Polygon;
 
     let (mut rng, mut inside) = (Rng::new(5), 0);
     for _ in 0..2000 {
-        let (centre, reach) = (draw_point(&mut rng), 360.0 / f64::from(1 << rng.below(24)));
-        let mut near =
-            |degrees: f64, most: f64| (degrees + (part(&mut rng) - 0.5) * reach).clamp(-most, most);
+        let (centre, extent) = (
+            random_point(&mut rng),
+            360.0 / f64::from(1 << rng.below(24)),
+        );
+        let mut near = |degrees: f64, max: f64| {
+            (degrees + (random_fraction(&mut rng) - 0.5) * extent).clamp(-max, max)
+        };
         let mut points = std::iter::repeat_with(|| Point {
             longitude: near(centre.longitude, LONGITUDE_MAX),
             latitude: near(centre.latitude, LATITUDE_MAX),

@@ -7,11 +7,11 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{Unit, reported};
 use crate::command::spec::{Handler, Outcome};
-use crate::limits::EXPIRE_LOOKS;
+use crate::limits::EXPIRE_SCAN_KEYS;
 use crate::resp::{Args, Error, Reply};
 use crate::value::Hash;
 
-use super::request::{Command, Condition, Lifetime, Request, until};
+use super::request::{Command, Condition, Lifetime, Request, parse_expiry};
 
 /// What is said of a field that is not there, and of one that never expires.
 const ABSENT: i64 = -2;
@@ -21,7 +21,7 @@ const NEVER: i64 = -1;
 #[derive(Default)]
 struct Effects {
     set: bool,
-    taken: bool,
+    persisted: bool,
     removed: bool,
 }
 
@@ -36,56 +36,56 @@ fn expire(hash: &mut Hash, field: &[u8], at_ms: u64, now_ms: u64, effects: &mut 
 }
 
 /// Tells what happened to the fields of a hash that was changed, and takes it away where none is left.
-fn tell(context: &mut Context<'_>, key: &[u8], effects: &Effects) {
+fn finish_change(context: &mut Context<'_>, key: &[u8], effects: &Effects) {
     let events = [
         (effects.set, "hexpire"),
-        (effects.taken, "hpersist"),
+        (effects.persisted, "hpersist"),
         (effects.removed, "hdel"),
     ];
-    let mut gate = context.gate();
+    let mut handle = context.write_handle();
     for (_, name) in events.into_iter().filter(|(is, _)| *is) {
-        gate.note_besides(key, name);
+        handle.record_secondary(key, name);
     }
     if effects.set {
-        gate.await_fields(key, true);
+        handle.schedule_field_expiry(key, true);
     }
     context.remove_if_empty(key);
 }
 
 pub(super) fn hexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    move_expiry(context, args, Unit::Seconds, "hexpire")
+    update_expiry(context, args, Unit::Seconds, "hexpire")
 }
 
 pub(super) fn hpexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    move_expiry(context, args, Unit::Milliseconds, "hpexpire")
+    update_expiry(context, args, Unit::Milliseconds, "hpexpire")
 }
 
 pub(super) fn hexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    move_expiry(context, args, Unit::UnixSeconds, "hexpireat")
+    update_expiry(context, args, Unit::UnixSeconds, "hexpireat")
 }
 
 pub(super) fn hpexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    move_expiry(context, args, Unit::UnixMilliseconds, "hpexpireat")
+    update_expiry(context, args, Unit::UnixMilliseconds, "hpexpireat")
 }
 
 /// `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field ..`
-fn move_expiry<'k>(
+fn update_expiry<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
     unit: Unit,
     command: &str,
 ) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
-    let is_there = context.peek::<Hash>(key)?.is_some();
-    let at_ms = until(args.get(2), unit, now_ms, command)?;
+    let exists = context.peek::<Hash>(key)?.is_some();
+    let at_ms = parse_expiry(args.get(2), unit, now_ms, command)?;
     let request = Request::parse(args, 3, Command::Expire, now_ms)?;
-    if !is_there {
-        return Ok(none(&request));
+    if !exists {
+        return Ok(missing_key_reply(&request));
     }
     let latest_ms = reported(context, u64::MAX);
     let may_change = |hash: &Hash, field: &[u8]| {
-        let is_there = hash.fields_at(now_ms).get(field).is_some();
-        is_there.then(|| match request.condition {
+        let exists = hash.fields_at(now_ms).get(field).is_some();
+        exists.then(|| match request.condition {
             Some(Condition::Expiry(one)) => {
                 let before_ms = hash
                     .expiry_ms(field)
@@ -100,64 +100,68 @@ fn move_expiry<'k>(
         let mut fields = request.fields();
         fields.any(|field| may_change(hash, field) == Some(true))
     });
-    let (mut said, mut effects) = (Vec::new(), Effects::default());
-    let mut say = |fate: i64| said.push(Reply::Int(fate));
+    let (mut replies, mut effects) = (Vec::new(), Effects::default());
+    let mut push_code = |code: i64| replies.push(Reply::Int(code));
     if !changes {
-        let fates = hash.into_iter().flat_map(|hash| {
+        let codes = hash.into_iter().flat_map(|hash| {
             let fields = request.fields();
             fields.map(|field| may_change(hash, field).map_or(ABSENT, |_| 0))
         });
-        fates.for_each(say);
-        return Ok(Reply::Array(said));
+        codes.for_each(push_code);
+        return Ok(Reply::Array(replies));
     }
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             match may_change(&hash, field) {
-                None => say(ABSENT),
-                Some(false) => say(0),
+                None => push_code(ABSENT),
+                Some(false) => push_code(0),
                 Some(true) => {
                     expire(&mut hash, field, at_ms, now_ms, &mut effects);
-                    say(if at_ms <= now_ms { 2 } else { 1 });
+                    push_code(if at_ms <= now_ms { 2 } else { 1 });
                 }
             }
         }
     }
-    tell(context, key, &effects);
-    Ok(Reply::Array(said))
+    finish_change(context, key, &effects);
+    Ok(Reply::Array(replies))
 }
 
 /// The reply where there is no hash.
-fn none(request: &Request<'_>) -> Reply<'static> {
+fn missing_key_reply(request: &Request<'_>) -> Reply<'static> {
     Reply::Array(vec![Reply::Int(ABSENT); request.fields().len()])
 }
 
 pub(super) fn httl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let now_ms = context.now_ms;
-    times_of(context, args, |at_ms| (at_ms - now_ms).div_ceil(1000))
+    expiry_reply(context, args, |at_ms| (at_ms - now_ms).div_ceil(1000))
 }
 
 pub(super) fn hpttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let now_ms = context.now_ms;
-    times_of(context, args, |at_ms| at_ms - now_ms)
+    expiry_reply(context, args, |at_ms| at_ms - now_ms)
 }
 
 pub(super) fn hexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    times_of(context, args, |at_ms| at_ms.div_ceil(1000))
+    expiry_reply(context, args, |at_ms| at_ms.div_ceil(1000))
 }
 
-pub(super) const HPEXPIRETIME: Handler = |context, args| times_of(context, args, |at_ms| at_ms);
+pub(super) const HPEXPIRETIME: Handler = |context, args| expiry_reply(context, args, |at_ms| at_ms);
 
-/// `show` of when each field expires.
-fn times_of<'k>(context: &Context<'_>, args: Args<'_>, show: impl Fn(u64) -> u64) -> Outcome<'k> {
+/// `convert` of when each field expires.
+fn expiry_reply<'k>(
+    context: &Context<'_>,
+    args: Args<'_>,
+    convert: impl Fn(u64) -> u64,
+) -> Outcome<'k> {
     let hash = context.read::<Hash>(args.get(1))?;
     let request = Request::only_fields(args)?;
     let times = request.fields().map(|field| {
-        let is_there = |hash: &&Hash| hash.fields_at(context.now_ms).get(field).is_some();
-        let time = hash.filter(is_there).map(|hash| hash.expiry_ms(field));
+        let exists = |hash: &&Hash| hash.fields_at(context.now_ms).get(field).is_some();
+        let time = hash.filter(exists).map(|hash| hash.expiry_ms(field));
         Reply::Int(match time {
             None => ABSENT,
             Some(None) => NEVER,
-            Some(Some(at_ms)) => show(reported(context, at_ms)) as i64,
+            Some(Some(at_ms)) => convert(reported(context, at_ms)) as i64,
         })
     });
     Ok(Reply::Array(times.collect()))
@@ -169,36 +173,36 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let hash = context.peek::<Hash>(key)?;
     let request = Request::only_fields(args)?;
     let Some(hash) = hash else {
-        return Ok(none(&request));
+        return Ok(missing_key_reply(&request));
     };
     let time_of = |hash: &Hash, field: &[u8]| {
-        let is_there = hash.fields_at(now_ms).get(field).is_some();
-        is_there.then(|| hash.expiry_ms(field))
+        let exists = hash.fields_at(now_ms).get(field).is_some();
+        exists.then(|| hash.expiry_ms(field))
     };
     let mut fields = request.fields();
     let changes = fields.any(|field| matches!(time_of(hash, field), Some(Some(_))));
-    let fate = |time: Option<Option<u64>>| match time {
+    let code = |time: Option<Option<u64>>| match time {
         None => ABSENT,
         Some(None) => NEVER,
         Some(Some(_)) => 1,
     };
     if !changes {
-        let fates = request.fields().map(|field| fate(time_of(hash, field)));
-        return Ok(Reply::Array(fates.map(Reply::Int).collect()));
+        let codes = request.fields().map(|field| code(time_of(hash, field)));
+        return Ok(Reply::Array(codes.map(Reply::Int).collect()));
     }
-    let mut said = Vec::new();
+    let mut replies = Vec::new();
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
-            said.push(Reply::Int(fate(time_of(&hash, field))));
+            replies.push(Reply::Int(code(time_of(&hash, field))));
             hash.set_expiry(field, None);
         }
     }
     let effects = Effects {
-        taken: true,
+        persisted: true,
         ..Effects::default()
     };
-    tell(context, key, &effects);
-    Ok(Reply::Array(said))
+    finish_change(context, key, &effects);
+    Ok(Reply::Array(replies))
 }
 
 /// The values of fields as they are now, copied.
@@ -217,23 +221,23 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let hash = context.peek::<Hash>(key)?;
     let request = Request::parse(args, 2, Command::Get, now_ms)?;
     let changes = |hash: &Hash, field: &[u8]| {
-        let is_there = hash.fields_at(now_ms).get(field).is_some();
-        is_there
+        let exists = hash.fields_at(now_ms).get(field).is_some();
+        exists
             && match request.lifetime {
                 Lifetime::Until(_) => true,
                 Lifetime::Never => hash.expiry_ms(field).is_some(),
-                Lifetime::Usual | Lifetime::Kept => false,
+                Lifetime::Unspecified | Lifetime::Keep => false,
             }
     };
     let any = |hash: &Hash| request.fields().any(|field| changes(hash, field));
     if !hash.is_some_and(any) {
         return Ok(values(hash, &request, now_ms));
     }
-    let (mut said, mut effects) = (Vec::new(), Effects::default());
+    let (mut replies, mut effects) = (Vec::new(), Effects::default());
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             let value = hash.fields_at(now_ms).get(field);
-            said.push(value.map_or(Reply::Null, Reply::bulk_owned));
+            replies.push(value.map_or(Reply::Null, Reply::bulk_owned));
             if !changes(&hash, field) {
                 continue;
             }
@@ -241,13 +245,13 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
                 Lifetime::Until(at_ms) => expire(&mut hash, field, at_ms, now_ms, &mut effects),
                 _ => {
                     hash.set_expiry(field, None);
-                    effects.taken = true;
+                    effects.persisted = true;
                 }
             }
         }
     }
-    tell(context, key, &effects);
-    Ok(Reply::Array(said))
+    finish_change(context, key, &effects);
+    Ok(Reply::Array(replies))
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value ..`
@@ -260,10 +264,10 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let request = Request::parse(args, 2, command, now_ms)?;
     let hash = context.peek::<Hash>(key)?;
     let fields = hash.map(|hash| hash.fields_at(now_ms));
-    let is_there = |field| fields.is_some_and(|fields| fields.get(field).is_some());
+    let exists = |field| fields.is_some_and(|fields| fields.get(field).is_some());
     let is_refused = match request.condition {
-        Some(Condition::Absent) => request.fields().any(is_there),
-        Some(Condition::Present) => !request.fields().all(is_there),
+        Some(Condition::Absent) => request.fields().any(exists),
+        Some(Condition::Present) => !request.fields().all(exists),
         _ => false,
     };
     if is_refused || request.key_exists == Some(hash.is_none()) {
@@ -273,16 +277,16 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let mut effects = Effects::default();
     let mut hash = context.change_or_create(key, Hash::default)?;
     for (field, value) in request.pairs() {
-        hash.settle(field, now_ms);
+        hash.remove_if_expired(field, now_ms);
         hash.insert(field, value, limits);
         match request.lifetime {
             Lifetime::Until(at_ms) => expire(&mut hash, field, at_ms, now_ms, &mut effects),
-            Lifetime::Kept => {}
-            Lifetime::Usual | Lifetime::Never => hash.set_expiry(field, None),
+            Lifetime::Keep => {}
+            Lifetime::Unspecified | Lifetime::Never => hash.set_expiry(field, None),
         }
     }
     drop(hash);
-    tell(context, key, &effects);
+    finish_change(context, key, &effects);
     Ok(Reply::Int(1))
 }
 
@@ -292,23 +296,23 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let hash = context.peek::<Hash>(key)?;
     let request = Request::only_fields(args)?;
     // A field that is named twice is there once.
-    let mut said = Vec::new();
-    let is_there = |hash: &Hash| {
+    let mut replies = Vec::new();
+    let exists = |hash: &Hash| {
         let fields = hash.fields_at(now_ms);
         request.fields().any(|field| fields.get(field).is_some())
     };
-    if !hash.is_some_and(is_there) {
+    if !hash.is_some_and(exists) {
         return Ok(values(None, &request, now_ms));
     }
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             let value = hash.fields_at(now_ms).get(field);
-            said.push(value.map_or(Reply::Null, Reply::bulk_owned));
+            replies.push(value.map_or(Reply::Null, Reply::bulk_owned));
             hash.remove(field);
         }
     }
     context.remove_if_empty(key);
-    Ok(Reply::Array(said))
+    Ok(Reply::Array(replies))
 }
 
 /// Takes fields out that have expired, some at a time, and the hash with the last one. Answers how many
@@ -319,7 +323,7 @@ pub(in crate::command) fn remove_expired(
 ) -> Result<usize, Error> {
     let now_ms = context.now_ms;
     let due = context.peek::<Hash>(key)?.map(|hash| {
-        let due = hash.due(now_ms).take(EXPIRE_LOOKS);
+        let due = hash.due(now_ms).take(EXPIRE_SCAN_KEYS);
         due.map(<[u8]>::to_vec).collect::<Vec<_>>()
     });
     let due = due.unwrap_or_default();
@@ -332,9 +336,9 @@ pub(in crate::command) fn remove_expired(
         }
     }
     context.database().count_expired_fields(due.len());
-    let mut gate = context.gate();
-    gate.note_besides(key, EXPIRED);
-    gate.await_fields(key, false);
+    let mut handle = context.write_handle();
+    handle.record_secondary(key, EXPIRED);
+    handle.schedule_field_expiry(key, false);
     context.remove_if_empty(key);
     Ok(due.len())
 }

@@ -28,7 +28,7 @@ fn set(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize, E
     let (limits, now_ms) = (context.catalog.encodings(), context.now_ms);
     let set = |hash: &mut Hash, at: usize| {
         let field = args.get(at);
-        hash.settle(field, now_ms);
+        hash.remove_if_expired(field, now_ms);
         let is_new = hash.insert(field, args.get(at + 1), limits);
         hash.set_expiry(field, None);
         is_new
@@ -57,7 +57,7 @@ pub(super) fn hsetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     }
     let limits = context.catalog.encodings();
     let mut hash = context.change_or_create(key, Hash::default)?;
-    hash.settle(field, now_ms);
+    hash.remove_if_expired(field, now_ms);
     hash.insert(field, args.get(3), limits);
     Ok(Reply::Int(1))
 }
@@ -89,7 +89,7 @@ pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     }
     let mut hash = entry.change::<Hash>().ok_or(Error::WRONG_TYPE)?;
     let removed = args.iter_from(2).filter(|field| {
-        hash.settle(field, now_ms);
+        hash.remove_if_expired(field, now_ms);
         hash.remove(field)
     });
     let removed = removed.count();
@@ -125,7 +125,7 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let after = before.checked_add(by).ok_or(Error::OVERFLOW)?;
     let limits = context.catalog.encodings();
     let mut hash = context.change_or_create(key, Hash::default)?;
-    hash.settle(field, now_ms);
+    hash.remove_if_expired(field, now_ms);
     hash.insert(field, after.to_string().as_bytes(), limits);
     Ok(Reply::Int(after))
 }
@@ -148,7 +148,7 @@ pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> 
         .print();
     let limits = context.catalog.encodings();
     let mut hash = context.change_or_create(key, Hash::default)?;
-    hash.settle(field, now_ms);
+    hash.remove_if_expired(field, now_ms);
     hash.insert(field, after.as_bytes(), limits);
     Ok(Reply::bulk_owned(after))
 }

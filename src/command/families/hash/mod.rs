@@ -1,9 +1,9 @@
-//! Hash commands: on fields (`fields`), on when they expire (`expiry`), and on all of a hash (`whole`).
+//! Hash commands: on fields (`fields`), on when they expire (`expiry`), and on all of a hash (`all_fields`).
 
+mod all_fields;
 mod expiry;
 mod fields;
 mod request;
-mod whole;
 
 pub(in crate::command) use expiry::remove_expired;
 
@@ -49,7 +49,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(204, "hmget", -3, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(whole::hgetall),
+        handler: Some(all_fields::hgetall),
         since: "2.0.0",
         complexity: "O(N) where N is the size of the hash.",
         summary: "Returns all fields and values in a hash.",
@@ -63,7 +63,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(206, "hdel", -3, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(whole::hlen),
+        handler: Some(all_fields::hlen),
         since: "2.0.0",
         summary: "Returns the number of fields in a hash.",
         ..spec(207, "hlen", 2, Flags::READ_FAST)
@@ -75,14 +75,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(208, "hexists", 3, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(whole::hkeys),
+        handler: Some(all_fields::hkeys),
         since: "2.0.0",
         complexity: "O(N) where N is the size of the hash.",
         summary: "Returns all fields in a hash.",
         ..spec(209, "hkeys", 2, Flags::READ)
     },
     Spec {
-        handler: Some(whole::hvals),
+        handler: Some(all_fields::hvals),
         since: "2.0.0",
         complexity: "O(N) where N is the size of the hash.",
         summary: "Returns all values in a hash.",
@@ -107,14 +107,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(213, "hincrbyfloat", 4, Flags::GROW_FAST)
     },
     Spec {
-        handler: Some(whole::hrandfield),
+        handler: Some(all_fields::hrandfield),
         since: "6.2.0",
         complexity: "O(N) where N is the number of fields returned",
         summary: "Returns one or more random fields from a hash.",
         ..spec(214, "hrandfield", -2, Flags::READ)
     },
     Spec {
-        handler: Some(whole::hscan),
+        handler: Some(all_fields::hscan),
         since: "2.8.0",
         complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
         summary: "Iterates over fields and values of a hash.",

@@ -21,12 +21,12 @@ pub(super) enum Condition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lifetime {
     /// What the command does by itself.
-    Usual,
+    Unspecified,
     /// It expires at this Unix time in ms, which may have passed.
     Until(u64),
     Never,
     /// It stays.
-    Kept,
+    Keep,
 }
 
 /// Which options a command takes besides `FIELDS`.
@@ -73,11 +73,11 @@ impl<'a> Request<'a> {
             step: if command.sets() { 2 } else { 1 },
             condition: None,
             key_exists: None,
-            lifetime: Lifetime::Usual,
+            lifetime: Lifetime::Unspecified,
         };
         while at < args.len() {
             if args.is(at, "fields") {
-                request.take_fields(at, command)?;
+                request.parse_fields(at, command)?;
                 at = request.first + request.count * request.step;
             } else if let Some(condition) = condition(args.get(at), command) {
                 request.set_condition(condition, command)?;
@@ -89,7 +89,7 @@ impl<'a> Request<'a> {
                 }
                 at += 1;
             } else {
-                at = request.take_lifetime(at, command, now_ms)?;
+                at = request.parse_lifetime(at, command, now_ms)?;
             }
         }
         match request.count {
@@ -120,7 +120,7 @@ impl<'a> Request<'a> {
             step: 1,
             condition: None,
             key_exists: None,
-            lifetime: Lifetime::Usual,
+            lifetime: Lifetime::Unspecified,
         })
     }
 
@@ -138,7 +138,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    fn take_fields(&mut self, at: usize, command: Command) -> Result<(), Error> {
+    fn parse_fields(&mut self, at: usize, command: Command) -> Result<(), Error> {
         if self.count > 0 {
             let text = "ERR FIELDS keyword specified multiple times";
             return Err(Error::fixed(text));
@@ -171,19 +171,19 @@ impl<'a> Request<'a> {
     }
 
     /// An option that says what becomes of the fields' time. Answers where the next one begins.
-    fn take_lifetime(&mut self, at: usize, command: Command, now_ms: u64) -> Result<usize, Error> {
+    fn parse_lifetime(&mut self, at: usize, command: Command, now_ms: u64) -> Result<usize, Error> {
         let word = self.args.get(at);
         let unit = Unit::of_option(word).filter(|_| command != Command::Expire);
         let plain = match command {
             Command::Get if word.eq_ignore_ascii_case(b"persist") => Some(Lifetime::Never),
-            _ if command.sets() && word.eq_ignore_ascii_case(b"keepttl") => Some(Lifetime::Kept),
+            _ if command.sets() && word.eq_ignore_ascii_case(b"keepttl") => Some(Lifetime::Keep),
             _ => None,
         };
         if unit.is_none() && plain.is_none() {
             let text = format!("ERR unknown argument: {}", word.escape_ascii());
             return Err(Error::new(text));
         }
-        if self.lifetime != Lifetime::Usual {
+        if self.lifetime != Lifetime::Unspecified {
             return Err(Error::fixed(match command {
                 Command::Set | Command::SetV1 => {
                     "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
@@ -192,13 +192,13 @@ impl<'a> Request<'a> {
             }));
         }
         let Some(unit) = unit else {
-            self.lifetime = plain.unwrap_or(Lifetime::Usual);
+            self.lifetime = plain.unwrap_or(Lifetime::Unspecified);
             return Ok(at + 1);
         };
         let time = self.args.at(at + 1);
         let time = time.ok_or(Error::fixed("ERR missing expire time"))?;
         let name = if command.sets() { "hsetex" } else { "hgetex" };
-        self.lifetime = Lifetime::Until(until(time, unit, now_ms, name)?);
+        self.lifetime = Lifetime::Until(parse_expiry(time, unit, now_ms, name)?);
         Ok(at + 2)
     }
 }
@@ -207,7 +207,12 @@ impl<'a> Request<'a> {
 ///
 /// # Errors
 /// Redis' when it is no number, below zero or too late.
-pub(super) fn until(time: &[u8], unit: Unit, now_ms: u64, command: &str) -> Result<u64, Error> {
+pub(super) fn parse_expiry(
+    time: &[u8],
+    unit: Unit,
+    now_ms: u64,
+    command: &str,
+) -> Result<u64, Error> {
     let time = parse_int(time).ok_or(Error::NOT_INTEGER)?;
     if time < 0 {
         return Err(Error::fixed("ERR invalid expire time, must be >= 0"));

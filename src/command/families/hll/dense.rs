@@ -1,6 +1,6 @@
 //! Registers side by side, 6 bits each, the lowest bits of a byte first.
 
-use super::sketch::{HEADER_BYTES, Mark, REGISTERS};
+use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
 
 const VALUE_BITS: usize = 6;
 const VALUE_MASK: u8 = (1 << VALUE_BITS) - 1;
@@ -10,14 +10,14 @@ pub const BYTES: usize = HEADER_BYTES + REGISTERS * VALUE_BITS / 8;
 
 /// The byte in which a register begins, and at which bit.
 #[inline]
-fn place(register: usize) -> (usize, usize) {
+fn position(register: usize) -> (usize, usize) {
     let bit = register * VALUE_BITS;
     (bit / 8, bit % 8)
 }
 
 #[inline]
 pub fn value(registers: &[u8], register: usize) -> u8 {
-    let (at, shift) = place(register);
+    let (at, shift) = position(register);
     let low = u16::from(registers[at]);
     let high = registers.get(at + 1).copied().unwrap_or(0);
     ((low | u16::from(high) << 8) >> shift) as u8 & VALUE_MASK
@@ -34,13 +34,13 @@ pub fn values(registers: &[u8]) -> impl Iterator<Item = u8> {
 
 /// Raises a register, if it holds less.
 #[inline]
-pub fn raise(registers: &mut [u8], mark: Mark) {
-    if value(registers, mark.register) >= mark.value {
+pub fn raise(registers: &mut [u8], update: RegisterUpdate) {
+    if value(registers, update.register) >= update.value {
         return;
     }
-    let (at, shift) = place(mark.register);
+    let (at, shift) = position(update.register);
     let mask = u16::from(VALUE_MASK) << shift;
-    let value = u16::from(mark.value) << shift;
+    let value = u16::from(update.value) << shift;
     registers[at] = registers[at] & !(mask as u8) | value as u8;
     if let Some(high) = registers.get_mut(at + 1) {
         *high = *high & !((mask >> 8) as u8) | (value >> 8) as u8;

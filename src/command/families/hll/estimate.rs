@@ -11,26 +11,26 @@ pub type Histogram = [u32; 64];
 
 /// About how many different elements have marked registers like these.
 pub fn count(registers: &Histogram) -> u64 {
-    let all = REGISTERS as f64;
-    let share = |value: usize| f64::from(registers[value]) / all;
-    let mut sum = all * tau(1.0 - share(VALUE_MAX));
+    let total = REGISTERS as f64;
+    let fraction = |value: usize| f64::from(registers[value]) / total;
+    let mut sum = total * tau(1.0 - fraction(VALUE_MAX));
     for value in (1..VALUE_MAX).rev() {
         sum = (sum + f64::from(registers[value])) * 0.5;
     }
-    sum += all * sigma(share(0));
-    (ALPHA * all * all / sum).round() as u64
+    sum += total * sigma(fraction(0));
+    (ALPHA * total * total / sum).round() as u64
 }
 
 /// What registers without a mark come to.
-fn sigma(mut share: f64) -> f64 {
-    if share == 1.0 {
+fn sigma(mut fraction: f64) -> f64 {
+    if fraction == 1.0 {
         return f64::INFINITY;
     }
-    let (mut factor, mut sum) = (1.0, share);
+    let (mut factor, mut sum) = (1.0, fraction);
     loop {
-        share *= share;
+        fraction *= fraction;
         let before = sum;
-        sum += share * factor;
+        sum += fraction * factor;
         factor += factor;
         if sum == before {
             return sum;
@@ -39,16 +39,16 @@ fn sigma(mut share: f64) -> f64 {
 }
 
 /// What registers with the highest mark come to.
-fn tau(mut share: f64) -> f64 {
-    if share == 0.0 || share == 1.0 {
+fn tau(mut fraction: f64) -> f64 {
+    if fraction == 0.0 || fraction == 1.0 {
         return 0.0;
     }
-    let (mut factor, mut sum) = (1.0, 1.0 - share);
+    let (mut factor, mut sum) = (1.0, 1.0 - fraction);
     loop {
-        share = share.sqrt();
+        fraction = fraction.sqrt();
         let before = sum;
         factor *= 0.5;
-        sum -= (1.0 - share) * (1.0 - share) * factor;
+        sum -= (1.0 - fraction) * (1.0 - fraction) * factor;
         if sum == before {
             return sum / 3.0;
         }

@@ -10,7 +10,6 @@
 //! Not done here: `PFCOUNT` is a read, and so does not keep what it has counted, as Redis does. It takes
 //! some microseconds.
 
-mod change;
 mod dense;
 mod estimate;
 mod read;
@@ -19,6 +18,7 @@ mod sparse;
 #[cfg(test)]
 mod tests;
 mod vector;
+mod write;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
@@ -32,7 +32,7 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
-        handler: Some(change::pfadd),
+        handler: Some(write::pfadd),
         complexity: "O(1) to add every element.",
         summary: "Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
         ..spec(650, "pfadd", -2, Flags::GROW_FAST)
@@ -45,14 +45,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(651, "pfcount", -2, Flags::READ)
     },
     Spec {
-        handler: Some(change::pfmerge),
+        handler: Some(write::pfmerge),
         keys: Keys::from_first(-1, 1),
         complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
         summary: "Merges one or more HyperLogLog values into a single key.",
         ..spec(652, "pfmerge", -2, Flags::GROW)
     },
     Spec {
-        handler: Some(change::pfdebug),
+        handler: Some(write::pfdebug),
         keys: Keys::Range {
             first: 2,
             last: 2,

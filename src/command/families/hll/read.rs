@@ -11,13 +11,13 @@ use crate::resp::{Args, Error, Reply};
 use crate::value::StringRef;
 
 use super::estimate::{self, Histogram};
-use super::sketch::{self, Form, Mark, REGISTERS, Sketch};
+use super::sketch::{self, HllEncoding, REGISTERS, RegisterUpdate, Sketch};
 use super::vector;
 
 const COUNTS_CACHED: usize = 1024;
 
 /// Elements that the test counts, and by how many standard errors it may be off.
-const TESTED: u64 = 100_000;
+const SELFTEST_ELEMENTS: u64 = 100_000;
 const ERRORS_MAX: f64 = 5.0;
 
 pub(super) fn pfcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -38,8 +38,8 @@ pub(super) fn pfcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 fn count(sketch: &Sketch<'_>) -> u64 {
-    sketch.kept_count().unwrap_or_else(|| {
-        if sketch.form == Form::Dense {
+    sketch.cached_count().unwrap_or_else(|| {
+        if sketch.encoding == HllEncoding::Dense {
             return count_dense(sketch);
         }
         let mut registers: Histogram = [0; _];
@@ -78,17 +78,17 @@ pub(super) fn pfselftest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> O
     sketch::make_dense(&mut other);
     let error = 1.04 / (REGISTERS as f64).sqrt();
     let mut checked = 1;
-    for number in 1..=TESTED {
-        let mark = Mark::of(&number.to_le_bytes());
-        sketch::add(&mut one, mark, sparse_bytes_max);
-        sketch::add(&mut other, mark, sparse_bytes_max);
+    for number in 1..=SELFTEST_ELEMENTS {
+        let update = RegisterUpdate::of(&number.to_le_bytes());
+        sketch::add(&mut one, update, sparse_bytes_max);
+        sketch::add(&mut other, update, sparse_bytes_max);
         if number != checked {
             continue;
         }
-        checked = (checked * 10).min(TESTED);
+        checked = (checked * 10).min(SELFTEST_ELEMENTS);
         let [one, other] = [Sketch::read(&one)?, Sketch::read(&other)?].map(|one| count(&one));
-        let most = (ERRORS_MAX * error * number as f64).ceil() as u64;
-        if one != other || one.abs_diff(number) > most {
+        let tolerance = (ERRORS_MAX * error * number as f64).ceil() as u64;
+        if one != other || one.abs_diff(number) > tolerance {
             let text = format!("ERR TESTFAILED {number} elements count as {one} and {other}");
             return Err(Error::new(text));
         }

@@ -26,19 +26,19 @@ pub const VALUE_MAX: usize = (u64::BITS - REGISTER_BITS + 1) as usize;
 pub const HEADER_BYTES: usize = 16;
 
 const MAGIC: &[u8] = b"HYLL";
-const FORM_AT: usize = 4;
+const ENCODING_AT: usize = 4;
 const COUNT_AT: usize = 8;
 const OUT_OF_DATE: u8 = 0x80;
 
 /// Seed of the hash, as Redis has it.
 const SEED: u64 = 0xADC8_3B19;
 
-const NOT_ONE: Error = Error::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
+const NOT_HLL: Error = Error::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Error = Error::fixed("INVALIDOBJ Corrupted HLL object detected");
 
 /// How registers are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum HllEncoding {
     Dense = 0,
     Sparse = 1,
 }
@@ -47,23 +47,23 @@ pub enum Form {
 #[derive(Debug, Clone, Copy)]
 pub struct Sketch<'s> {
     bytes: &'s [u8],
-    pub form: Form,
+    pub encoding: HllEncoding,
 }
 
 /// What an element does: its register holds this at least.
 #[derive(Debug, Clone, Copy)]
-pub struct Mark {
+pub struct RegisterUpdate {
     pub register: usize,
     pub value: u8,
 }
 
-impl Mark {
+impl RegisterUpdate {
     #[inline]
-    pub fn of(element: &[u8]) -> Mark {
+    pub fn of(element: &[u8]) -> RegisterUpdate {
         let hash = hash(element);
         // A bit above the others ends a run that goes to the end.
         let rest = hash >> REGISTER_BITS | 1 << (u64::BITS - REGISTER_BITS);
-        Mark {
+        RegisterUpdate {
             register: hash as usize % REGISTERS,
             value: rest.trailing_zeros() as u8 + 1,
         }
@@ -76,16 +76,16 @@ impl<'s> Sketch<'s> {
     /// # Errors
     /// Redis' texts: where the string is none, and where its registers are not as many as they must be.
     pub fn read(bytes: &'s [u8]) -> Result<Sketch<'s>, Error> {
-        let form = match bytes.get(FORM_AT) {
-            Some(0) if bytes.len() == dense::BYTES => Form::Dense,
-            Some(1) if bytes.len() >= HEADER_BYTES => Form::Sparse,
-            _ => return Err(NOT_ONE),
+        let encoding = match bytes.get(ENCODING_AT) {
+            Some(0) if bytes.len() == dense::BYTES => HllEncoding::Dense,
+            Some(1) if bytes.len() >= HEADER_BYTES => HllEncoding::Sparse,
+            _ => return Err(NOT_HLL),
         };
         if !bytes.starts_with(MAGIC) {
-            return Err(NOT_ONE);
+            return Err(NOT_HLL);
         }
-        let sketch = Sketch { bytes, form };
-        match form == Form::Dense || sparse::is_whole(sketch.registers()) {
+        let sketch = Sketch { bytes, encoding };
+        match encoding == HllEncoding::Dense || sparse::is_valid(sketch.registers()) {
             true => Ok(sketch),
             false => Err(CORRUPTED),
         }
@@ -98,18 +98,18 @@ impl<'s> Sketch<'s> {
     /// What one register holds. O(1), or O(runs).
     #[inline]
     pub fn value(&self, register: usize) -> u8 {
-        match self.form {
-            Form::Dense => dense::value(self.registers(), register),
-            Form::Sparse => sparse::value(self.registers(), register),
+        match self.encoding {
+            HllEncoding::Dense => dense::value(self.registers(), register),
+            HllEncoding::Sparse => sparse::value(self.registers(), register),
         }
     }
 
     /// Calls `each` with every value in the order of the registers, and how many have it in a row.
     #[inline]
     pub fn each(&self, mut each: impl FnMut(u8, usize)) {
-        match self.form {
-            Form::Dense => dense::values(self.registers()).for_each(|value| each(value, 1)),
-            Form::Sparse => {
+        match self.encoding {
+            HllEncoding::Dense => dense::values(self.registers()).for_each(|value| each(value, 1)),
+            HllEncoding::Sparse => {
                 sparse::runs(self.registers()).for_each(|(_, run)| each(run.value, run.length))
             }
         }
@@ -117,7 +117,7 @@ impl<'s> Sketch<'s> {
 
     /// Raises each of these registers to what it holds here.
     pub fn merge_into(&self, values: &mut [u8; REGISTERS]) {
-        if self.form == Form::Dense {
+        if self.encoding == HllEncoding::Dense {
             return vector::merge_dense(self.registers(), values);
         }
         let mut at = 0;
@@ -131,7 +131,7 @@ impl<'s> Sketch<'s> {
     }
 
     /// What was counted last, where that still holds.
-    pub fn kept_count(&self) -> Option<u64> {
+    pub fn cached_count(&self) -> Option<u64> {
         let count = self.bytes[COUNT_AT..].first_chunk::<8>()?;
         (count[7] & OUT_OF_DATE == 0).then_some(u64::from_le_bytes(*count))
     }
@@ -139,7 +139,7 @@ impl<'s> Sketch<'s> {
 
 /// One without elements.
 pub fn empty() -> Vec<u8> {
-    let mut bytes = header(Form::Sparse);
+    let mut bytes = header(HllEncoding::Sparse);
     sparse::write(&[0; REGISTERS], &mut bytes);
     bytes
 }
@@ -147,12 +147,12 @@ pub fn empty() -> Vec<u8> {
 /// One whose registers hold this: sparse where that is allowed, and takes no more than `sparse_bytes_max`.
 pub fn write(values: &[u8; REGISTERS], may_be_sparse: bool, sparse_bytes_max: usize) -> Vec<u8> {
     if may_be_sparse {
-        let mut bytes = header(Form::Sparse);
+        let mut bytes = header(HllEncoding::Sparse);
         if sparse::write(values, &mut bytes) && bytes.len() <= sparse_bytes_max {
             return bytes;
         }
     }
-    let mut bytes = header(Form::Dense);
+    let mut bytes = header(HllEncoding::Dense);
     dense::write(values, &mut bytes);
     bytes
 }
@@ -162,31 +162,31 @@ pub fn make_dense(bytes: &mut Vec<u8>) {
     let mut values = [0; REGISTERS];
     let sketch = Sketch {
         bytes: &*bytes,
-        form: Form::Sparse,
+        encoding: HllEncoding::Sparse,
     };
     sketch.merge_into(&mut values);
     bytes.truncate(HEADER_BYTES);
-    bytes[FORM_AT] = Form::Dense as u8;
+    bytes[ENCODING_AT] = HllEncoding::Dense as u8;
     dense::write(&values, bytes);
 }
 
 /// Takes an element in. `bytes` passed [`Sketch::read`]; a sparse one that would take more than
 /// `sparse_bytes_max` becomes dense.
-pub fn add(bytes: &mut Vec<u8>, mark: Mark, sparse_bytes_max: usize) {
-    let is_sparse = bytes[FORM_AT] == Form::Sparse as u8;
-    if is_sparse && !sparse::raise(bytes, mark, sparse_bytes_max) {
+pub fn add(bytes: &mut Vec<u8>, update: RegisterUpdate, sparse_bytes_max: usize) {
+    let is_sparse = bytes[ENCODING_AT] == HllEncoding::Sparse as u8;
+    if is_sparse && !sparse::raise(bytes, update, sparse_bytes_max) {
         make_dense(bytes);
-        dense::raise(&mut bytes[HEADER_BYTES..], mark);
+        dense::raise(&mut bytes[HEADER_BYTES..], update);
     } else if !is_sparse {
-        dense::raise(&mut bytes[HEADER_BYTES..], mark);
+        dense::raise(&mut bytes[HEADER_BYTES..], update);
     }
     bytes[HEADER_BYTES - 1] |= OUT_OF_DATE;
 }
 
-fn header(form: Form) -> Vec<u8> {
+fn header(encoding: HllEncoding) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.resize(HEADER_BYTES, 0);
-    bytes[FORM_AT] = form as u8;
+    bytes[ENCODING_AT] = encoding as u8;
     bytes[HEADER_BYTES - 1] = OUT_OF_DATE;
     bytes
 }
@@ -196,11 +196,11 @@ fn header(form: Form) -> Vec<u8> {
 fn hash(bytes: &[u8]) -> u64 {
     const FACTOR: u64 = 0xC6A4_A793_5BD1_E995;
     const SHIFT: u32 = 47;
-    let stir = |word: u64| word ^ word >> SHIFT;
+    let mix = |word: u64| word ^ word >> SHIFT;
     let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
     let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
-        let word = stir(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
+        let word = mix(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
     if !rest.is_empty() {
@@ -208,5 +208,5 @@ fn hash(bytes: &[u8]) -> u64 {
         word[..rest.len()].copy_from_slice(rest);
         hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(FACTOR);
     }
-    stir(stir(hash).wrapping_mul(FACTOR))
+    mix(mix(hash).wrapping_mul(FACTOR))
 }

@@ -6,7 +6,7 @@
 //! | `01nnnnnn nnnnnnnn` | the same, for longer runs |
 //! | `1vvvvvnn` | n + 1 that hold v + 1 |
 
-use super::sketch::{HEADER_BYTES, Mark, REGISTERS};
+use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
 
 /// The highest value that a run can have.
 const VALUE_MAX: u8 = 32;
@@ -71,7 +71,7 @@ pub fn runs(registers: &[u8]) -> impl Iterator<Item = (usize, Run)> {
 
 /// Whether they are as many registers as there must be, and nothing else. O(runs), of which no more are
 /// looked at than there are registers.
-pub fn is_whole(registers: &[u8]) -> bool {
+pub fn is_valid(registers: &[u8]) -> bool {
     let (mut length, mut bytes) = (0, 0);
     for (_, run) in runs(registers) {
         length += run.length;
@@ -85,10 +85,10 @@ pub fn is_whole(registers: &[u8]) -> bool {
 
 /// O(runs).
 pub fn value(registers: &[u8], register: usize) -> u8 {
-    let mut behind = 0;
+    let mut end = 0;
     let mut covering = runs(registers).skip_while(|(_, run)| {
-        behind += run.length;
-        behind <= register
+        end += run.length;
+        end <= register
     });
     covering.next().map_or(0, |(_, run)| run.value)
 }
@@ -129,11 +129,11 @@ pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
 
 /// Raises a register of the HyperLogLog in `bytes`, if it holds less. False, and nothing is changed, where
 /// the value is too high, or it would take more than `bytes_max`. O(runs).
-pub fn raise(bytes: &mut Vec<u8>, mark: Mark, bytes_max: usize) -> bool {
+pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
     let (mut first, mut before) = (0, None);
     let mut covering = None;
     for (at, run) in runs(&bytes[HEADER_BYTES..]) {
-        if mark.register < first + run.length {
+        if update.register < first + run.length {
             covering = Some((HEADER_BYTES + at, run));
             break;
         }
@@ -143,16 +143,16 @@ pub fn raise(bytes: &mut Vec<u8>, mark: Mark, bytes_max: usize) -> bool {
     let Some((at, run)) = covering else {
         return false;
     };
-    if run.value >= mark.value {
+    if run.value >= update.value {
         return true;
     }
-    if mark.value > VALUE_MAX {
+    if update.value > VALUE_MAX {
         return false;
     }
     let mut new = Vec::with_capacity(JOINED_MAX);
-    let ahead = mark.register - first;
+    let ahead = update.register - first;
     put(run.value, ahead, &mut new);
-    put(mark.value, 1, &mut new);
+    put(update.value, 1, &mut new);
     put(run.value, run.length - ahead - 1, &mut new);
     if new.len() > run.bytes && bytes.len() + new.len() - run.bytes > bytes_max {
         return false;

@@ -2,7 +2,7 @@ use crate::command::context::Rng;
 use crate::command::golden::Scene;
 use crate::command::golden::grammar::with_args;
 
-use super::sketch::{self, Form, Mark, REGISTERS, Sketch, VALUE_MAX};
+use super::sketch::{self, HllEncoding, REGISTERS, RegisterUpdate, Sketch, VALUE_MAX};
 
 /// Redis' `hll-sparse-max-bytes`.
 const SPARSE_BYTES: usize = 3000;
@@ -14,7 +14,7 @@ fn values_of(sketch: &Sketch<'_>) -> Vec<u8> {
 }
 
 /// Marks of few registers, often neighbours, so that runs are split and joined in every way.
-fn draw(rng: &mut Rng) -> Mark {
+fn random_update(rng: &mut Rng) -> RegisterUpdate {
     let register = match rng.below(4) {
         0 => rng.below(REGISTERS),
         1 => REGISTERS - 1 - rng.below(3),
@@ -24,37 +24,41 @@ fn draw(rng: &mut Rng) -> Mark {
         0 => 1 + rng.below(VALUE_MAX),
         _ => 1 + rng.below(3),
     };
-    Mark {
+    RegisterUpdate {
         register,
         value: value as u8,
     }
 }
 
 #[test]
-fn both_forms_equal_an_array() {
+fn sparse_and_dense_match_an_array_model() {
     let mut became_dense = 0;
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
         let mut expected = vec![0; REGISTERS];
-        let (mut one, mut dense) = (sketch::empty(), sketch::empty());
+        let (mut sparse, mut dense) = (sketch::empty(), sketch::empty());
         sketch::make_dense(&mut dense);
         for step in 0..4000 {
-            let mark = draw(&mut rng);
-            let before = expected[mark.register];
-            expected[mark.register] = before.max(mark.value);
-            for bytes in [&mut one, &mut dense] {
+            let update = random_update(&mut rng);
+            let before = expected[update.register];
+            expected[update.register] = before.max(update.value);
+            for bytes in [&mut sparse, &mut dense] {
                 let sketch = Sketch::read(bytes).unwrap();
-                assert_eq!(sketch.value(mark.register), before, "seed {seed}, {mark:?}");
-                sketch::add(bytes, mark, SPARSE_BYTES);
+                assert_eq!(
+                    sketch.value(update.register),
+                    before,
+                    "seed {seed}, {update:?}"
+                );
+                sketch::add(bytes, update, SPARSE_BYTES);
             }
-            let sketch = Sketch::read(&one).unwrap();
-            assert!(sketch.form == Form::Dense || one.len() <= SPARSE_BYTES);
+            let sketch = Sketch::read(&sparse).unwrap();
+            assert!(sketch.encoding == HllEncoding::Dense || sparse.len() <= SPARSE_BYTES);
             if step % 200 == 0 {
                 assert_eq!(values_of(&sketch), expected, "seed {seed}");
                 assert_eq!(values_of(&Sketch::read(&dense).unwrap()), expected);
             }
         }
-        let is_dense = Sketch::read(&one).unwrap().form == Form::Dense;
+        let is_dense = Sketch::read(&sparse).unwrap().encoding == HllEncoding::Dense;
         became_dense += usize::from(is_dense);
         let values: &[u8; REGISTERS] = expected[..].try_into().unwrap();
         let written = sketch::write(values, true, SPARSE_BYTES);
@@ -69,7 +73,7 @@ fn both_forms_equal_an_array() {
 
 /// Whatever a client puts there: an error, or a count, and the other commands go on.
 #[test]
-fn forged_bytes_do_no_harm() {
+fn corrupted_strings_are_handled_consistently() {
     let mut rng = Rng::new(5);
     let mut scene = Scene::new();
     scene.run_line("PFADD few a b c d e f g");
@@ -83,8 +87,8 @@ fn forged_bytes_do_no_harm() {
     for round in 0..3000 {
         let source = ["GET few", "GET many"][usize::from(round % 8 == 0)];
         let reply = scene.run_line(source);
-        let begin = memchr::memchr(b'\n', &reply).unwrap() + 1;
-        let mut bytes = reply[begin..reply.len() - 2].to_vec();
+        let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
+        let mut bytes = reply[start..reply.len() - 2].to_vec();
         for _ in 0..1 + rng.below(3) {
             let at = rng.below(bytes.len());
             match rng.below(8) {

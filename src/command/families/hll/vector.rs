@@ -124,16 +124,16 @@ mod tests {
     use crate::command::Rng;
 
     #[test]
-    fn vectors_agree_with_single_registers() {
+    fn simd_merge_and_histogram_match_scalar() {
         let mut rng = Rng::new(1);
         for bound in [1, 2, 5, 20, 64] {
-            let [own, other]: [[u8; REGISTERS]; 2] =
+            let [initial, other]: [[u8; REGISTERS]; 2] =
                 [(); 2].map(|()| std::array::from_fn(|_| rng.below(bound) as u8));
             let mut registers = Vec::new();
             dense::write(&other, &mut registers);
             let expected: [u8; REGISTERS] =
-                std::array::from_fn(|at| own[at].max(dense::value(&registers, at)));
-            let (mut chosen, mut portable) = (own, own);
+                std::array::from_fn(|at| initial[at].max(dense::value(&registers, at)));
+            let (mut chosen, mut portable) = (initial, initial);
             merge_dense(&registers, &mut chosen);
             merge_dense_portable(&registers, &mut portable);
             assert!(chosen == expected && portable == expected, "{bound}");

@@ -1,11 +1,11 @@
 //! Whole databases. Each shard does its own part.
 
-use crate::command::context::{Context, OTHER_KIND};
+use crate::command::context::{Context, MIXED_DB_KINDS};
 use crate::command::spec::Outcome;
 use crate::limits::DATABASES;
 use crate::resp::{Args, Error, Reply};
 
-use super::place::database_index;
+use super::rename::database_index;
 
 pub(super) fn dbsize<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(context.database().len()))
@@ -25,18 +25,18 @@ pub(super) fn flushall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 
 /// `SYNC` and `ASYNC` are taken and make no difference to what a client sees.
 fn check_flush(args: Args<'_>) -> Result<(), Error> {
-    let is_right = match args.len() {
+    let is_valid = match args.len() {
         1 => true,
         2 => args.is(1, "sync") || args.is(1, "async"),
         _ => false,
     };
-    if is_right { Ok(()) } else { Err(Error::SYNTAX) }
+    if is_valid { Ok(()) } else { Err(Error::SYNTAX) }
 }
 
 fn clear(context: &mut Context<'_>, db: usize) {
     // An empty one too: another shard's part of the database need not be, and what WATCH compares
     // must not depend on how many shards there are.
-    context.gate_of(db).clear();
+    context.write_handle_of(db).clear();
 }
 
 pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -46,7 +46,7 @@ pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         .iter()
         .any(|db| context.latest_catalog().is_eventual(*db))
     {
-        return Err(OTHER_KIND);
+        return Err(MIXED_DB_KINDS);
     }
     // Version 0 aborts no WATCH.
     let version = if context.is_legacy {

@@ -7,7 +7,9 @@ use crate::command::mutation;
 use crate::command::spec::Outcome;
 use crate::legacy;
 use crate::limits::EXPIRY_MS_MAX;
-use crate::rdb::{Form, read_value_under, seal, unseal, version_of, why_not_own, write_value};
+use crate::rdb::{
+    RdbFormat, custom_load_error, read_value_with_rules, seal, unseal, version_of, write_value,
+};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{ImageReader, Value, ValueRef};
 
@@ -19,43 +21,43 @@ const BAD_FORMAT: Error = Error::fixed("ERR Bad data format");
 pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.entry(args.get(1));
     Ok(entry.map_or(Reply::Null, |entry| {
-        Reply::bulk_owned(dumped(entry.value()))
+        Reply::bulk_owned(dump_payload(entry.value()))
     }))
 }
 
 /// A value as `DUMP` gives it.
-pub fn dumped(value: ValueRef<'_>) -> Vec<u8> {
-    dumped_as(value, Form::Plain)
+pub fn dump_payload(value: ValueRef<'_>) -> Vec<u8> {
+    dump_payload_as(value, RdbFormat::Plain)
 }
 
 /// The same in another form.
-pub fn dumped_as(value: ValueRef<'_>, form: Form) -> Vec<u8> {
+pub fn dump_payload_as(value: ValueRef<'_>, format: RdbFormat) -> Vec<u8> {
     let mut dump = Vec::new();
-    write_value(value, form, &mut dump);
+    write_value(value, format, &mut dump);
     let version = version_of(&dump);
     seal(&mut dump, version);
     dump
 }
 
-fn undump(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
+fn decode_payload(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
     let (content, dialect) = unseal(dump).ok_or(BAD_FOOTER)?;
     let limits = context.catalog.encodings();
-    let value = read_value_under(content, dialect, limits, stream::rules(context));
-    value.ok_or_else(|| match why_not_own(content) {
-        Some(why) => Error::new(format!("ERR {why}")),
+    let value = read_value_with_rules(content, dialect, limits, stream::rules(context));
+    value.ok_or_else(|| match custom_load_error(content) {
+        Some(reason) => Error::new(format!("ERR {reason}")),
         None => BAD_FORMAT,
     })
 }
 
-fn undump_legacy(dump: &[u8]) -> Result<Value, Error> {
+fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
     let image = legacy::dump::unseal(dump).ok_or(BAD_FOOTER)?;
     if !legacy::dump::has_known_type(image) {
         return Err(BAD_FORMAT);
     }
     let mut reader = ImageReader::new(image);
     let value = Value::read_image(&mut reader).ok();
-    let is_whole = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
-    value.filter(is_whole).ok_or(BAD_FORMAT)
+    let is_valid = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
+    value.filter(is_valid).ok_or(BAD_FORMAT)
 }
 
 /// As [`mutation::write`] for a client's `RESTORE`, with a legacy payload converted to RDB.
@@ -64,10 +66,10 @@ fn undump_legacy(dump: &[u8]) -> Result<Value, Error> {
 /// entries, and its nodes during a rolling upgrade, would get another result.
 #[cold]
 pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
-    let Some(Ok(value)) = args.at(3).map(undump_legacy) else {
+    let Some(Ok(value)) = args.at(3).map(decode_legacy_payload) else {
         return mutation::write(out, id, slot, db, args);
     };
-    let payload = dumped(value.view());
+    let payload = dump_payload(value.view());
     let mut arguments: Vec<&[u8]> = args.iter_from(1).collect();
     arguments[2] = &payload;
     mutation::write_slices(out, id, slot, db, &arguments);
@@ -128,8 +130,8 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let ttl_ms =
         u64::try_from(ttl_ms).map_err(|_| Error::fixed("ERR Invalid TTL value, must be >= 0"))?;
     let value = match context.is_legacy {
-        true => undump_legacy(args.get(3))?,
-        false => undump(args.get(3), context)?,
+        true => decode_legacy_payload(args.get(3))?,
+        false => decode_payload(args.get(3), context)?,
     };
     let expires_at_ms = match ttl_ms {
         0 => 0,
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dump_is_restored_and_a_damaged_one_refused() {
+    fn restore_accepts_a_dump_and_rejects_a_corrupt_one() {
         let mut scene = Scene::new();
         scene.run_line("SET k \"some text\"");
         let reply = scene.run_line("DUMP k");
@@ -217,7 +219,7 @@ mod tests {
     }
 
     /// Values of every kind and small form, made by commands.
-    const MAKERS: [&str; 9] = [
+    const SETUP_COMMANDS: [&str; 9] = [
         "SET k 12345",
         "SETRANGE k 30 tail",
         "RPUSH k a 1 b \"\" a",
@@ -230,10 +232,10 @@ mod tests {
     ];
 
     #[test]
-    fn every_kind_is_dumped_and_restored_as_it_was() {
-        for maker in MAKERS {
+    fn dump_and_restore_round_trip_every_type() {
+        for setup in SETUP_COMMANDS {
             let mut scene = Scene::new();
-            scene.run_line(maker);
+            scene.run_line(setup);
             let dump = dump_of(&mut scene);
             let kind = scene.run_line("TYPE k");
             scene.run_line("DEL k");
@@ -242,16 +244,16 @@ mod tests {
                 b"+OK\r\n"
             );
             assert_eq!(scene.run_line("TYPE k"), kind);
-            assert_eq!(dump_of(&mut scene), dump, "{maker}");
+            assert_eq!(dump_of(&mut scene), dump, "{setup}");
         }
     }
 
     #[test]
-    fn what_is_forged_with_a_right_checksum_does_no_harm() {
+    fn mutated_payloads_with_a_valid_checksum_do_not_panic() {
         let mut rng = Rng::new(7);
         for round in 0..4000 {
             let mut scene = Scene::new();
-            scene.run_line(MAKERS[round % MAKERS.len()]);
+            scene.run_line(SETUP_COMMANDS[round % SETUP_COMMANDS.len()]);
             let mut dump = dump_of(&mut scene);
             dump.truncate(dump.len() - 10);
             for _ in 0..1 + rng.below(3) {
@@ -265,7 +267,7 @@ mod tests {
             seal(&mut dump, 9);
             let reply = run(&mut scene, &[b"restore", b"k", b"0", &dump, b"replace"]);
             if reply == b"+OK\r\n" {
-                use_every_way(&mut scene);
+                exercise_key(&mut scene);
             } else {
                 assert_eq!(reply, b"-ERR Bad data format\r\n", "round {round}");
             }
@@ -279,7 +281,7 @@ mod tests {
     }
 
     /// Commands of every kind; those of other kinds are refused.
-    fn use_every_way(scene: &mut Scene) {
+    fn exercise_key(scene: &mut Scene) {
         for line in [
             "GET k",
             "LRANGE k 0 -1",

@@ -6,18 +6,18 @@
 //! - What is copied or renamed takes its expiry along.
 //!
 //! Not done here: that the keys a command names are in this keyspace, in whichever database
-//! (`transaction::each_place` and the loans of `shard/`).
+//! (`transaction::each_db_key` and the loans of `shard/`).
 
 mod databases;
 mod dump;
-mod lifetime;
 mod object;
-mod place;
+mod rename;
 mod scan;
 mod sort;
 mod specs;
+mod ttl;
 
-pub(in crate::command) use dump::{dumped_as, write_restore};
+pub(in crate::command) use dump::{dump_payload_as, write_restore};
 pub use scan::cursor_shard;
 pub use specs::{EVICT, EXPIRE, TOUCH};
 pub(in crate::command) use specs::{RESTORE_IDS, SPECS};

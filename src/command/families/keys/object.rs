@@ -5,7 +5,7 @@
 
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
-use crate::config::First;
+use crate::config::EvictionOrder;
 use crate::keyspace::{Clock, EntryRef};
 use crate::resp::{Args, Error, Reply};
 use crate::version::Version;
@@ -79,19 +79,19 @@ const HELP: &[&str] = &[
 ];
 
 pub(super) fn encoding<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    look(context, args, |entry| {
+    with_entry(context, args, |entry| {
         Ok(Reply::bulk(entry.value().encoding().as_bytes()))
     })
 }
 
 pub(super) fn refcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     // No value is shared between keys.
-    look(context, args, |_| Ok(Reply::Int(1)))
+    with_entry(context, args, |_| Ok(Reply::Int(1)))
 }
 
 pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let generation = context.catalog.generation();
-    look(context, args, |entry| {
+    with_entry(context, args, |entry| {
         let version = Version(entry.version()).external(generation);
         Ok(Reply::Int(version as i64))
     })
@@ -99,13 +99,13 @@ pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 
 pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (now_ms, policy) = (context.now_ms, context.catalog.eviction().policy);
-    let first = policy.map(|policy| policy.first);
-    look(context, args, |entry| match (first, entry.clock()) {
-        (Some(First::LeastRecentlyUsed), clock) => {
+    let first = policy.map(|policy| policy.order);
+    with_entry(context, args, |entry| match (first, entry.clock()) {
+        (Some(EvictionOrder::LeastRecentlyUsed), clock) => {
             let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
             Ok(Reply::Int(idle_s as i64))
         }
-        (Some(First::LeastFrequentlyUsed), _) => Err(Error::fixed(
+        (Some(EvictionOrder::LeastFrequentlyUsed), _) => Err(Error::fixed(
             "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
         )),
@@ -118,9 +118,9 @@ pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let now_ms = context.now_ms;
     let eviction = *context.catalog.eviction();
-    let first = eviction.policy.map(|policy| policy.first);
-    look(context, args, |entry| {
-        if first == Some(First::LeastFrequentlyUsed) {
+    let first = eviction.policy.map(|policy| policy.order);
+    with_entry(context, args, |entry| {
+        if first == Some(EvictionOrder::LeastFrequentlyUsed) {
             let frequency = |clock: Clock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
             return Ok(Reply::Int(entry.clock().map_or(0, frequency).into()));
         }
@@ -132,13 +132,13 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     })
 }
 
-/// `show` of the key's entry; null where there is none.
-fn look<'k>(
+/// `to_reply` of the key's entry; null where there is none.
+fn with_entry<'k>(
     context: &'k Context<'_>,
     args: Args<'_>,
-    show: impl FnOnce(EntryRef<'k>) -> Outcome<'k>,
+    to_reply: impl FnOnce(EntryRef<'k>) -> Outcome<'k>,
 ) -> Outcome<'k> {
-    context.entry(args.get(2)).map_or(Ok(Reply::Null), show)
+    context.entry(args.get(2)).map_or(Ok(Reply::Null), to_reply)
 }
 
 pub(super) fn help<'k>(_context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {

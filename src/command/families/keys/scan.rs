@@ -24,7 +24,7 @@ use super::super::scan::ONLY_HSCAN;
 const COUNT: usize = 10;
 
 /// Draws of `RANDOMKEY` before it looks for any key that is not past its expiry.
-const DRAWS_MAX: usize = 100;
+const PICKS_MAX: usize = 100;
 
 /// Where a scan goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,20 +129,20 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let Cursor { order, shard } = Cursor::decode(cursor, context.shards);
     // A cursor that names another shard came here by mistake: this one is walked from its start.
     let order = if shard == context.shard { order } else { 0 };
-    let (mut found, mut refused) = (Vec::new(), None);
+    let (mut found, mut failure) = (Vec::new(), None);
     let table = context.database().table();
     let next = table.scan(order, options.count, |entry| {
         let key = entry.key();
-        if !is_listed(context, entry) || refused.is_some() {
+        if !is_listed(context, entry) || failure.is_some() {
             return;
         }
         match options.select(entry, key) {
             Ok(true) => found.push(Reply::bulk(key)),
             Ok(false) => {}
-            Err(error) => refused = Some(error),
+            Err(error) => failure = Some(error),
         }
     });
-    if let Some(error) = refused {
+    if let Some(error) = failure {
         return Err(error);
     }
     let next = match next {
@@ -165,14 +165,14 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let mut rng = context.draws();
+    let mut rng = context.fork_rng();
     let context = &*context;
     let table = context.database().table();
-    let is_there = |entry: &EntryRef<'_>| is_listed(context, *entry);
-    let drawn = (0..DRAWS_MAX)
-        .find_map(|_| table.pick(rng.number()).filter(is_there))
-        .or_else(|| table.iter().find(is_there));
-    let Some(entry) = drawn else {
+    let is_live = |entry: &EntryRef<'_>| is_listed(context, *entry);
+    let picked = (0..PICKS_MAX)
+        .find_map(|_| table.pick(rng.number()).filter(is_live))
+        .or_else(|| table.iter().find(is_live));
+    let Some(entry) = picked else {
         return Ok(Reply::Null);
     };
     let key = Reply::bulk(entry.key());
@@ -205,23 +205,23 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_of_changing_shards_meets_what_stays_exactly_once() {
+    fn scan_returns_stable_keys_exactly_once_during_writes() {
         for (shards, count) in [(1, 10), (3, 1), (3, 100), (4, 1_000_000)] {
             let mut scenes: Vec<Scene> = (0..shards).map(|_| Scene::new()).collect();
             for (shard, scene) in scenes.iter_mut().enumerate() {
                 (scene.shard, scene.shards) = (shard, shards);
             }
-            let home = |key: &str| shard_of(slot_of(key.as_bytes()), shards);
+            let owner = |key: &str| shard_of(slot_of(key.as_bytes()), shards);
             let run = |scenes: &mut [Scene], command: &str, key: String| {
-                scenes[home(&key)].run_line(&format!("{command} {key} v"));
+                scenes[owner(&key)].run_line(&format!("{command} {key} v"));
             };
             (0..3000).for_each(|n| run(&mut scenes, "SET", format!("stay:{n}")));
-            let mut met: HashMap<String, usize> = HashMap::new();
+            let mut seen: HashMap<String, usize> = HashMap::new();
             let (mut cursor, mut calls) = (0, 0);
             loop {
                 let (next, keys) = call(&mut scenes, cursor, count);
                 keys.into_iter()
-                    .for_each(|key| *met.entry(key).or_default() += 1);
+                    .for_each(|key| *seen.entry(key).or_default() += 1);
                 for n in 0..5 {
                     run(&mut scenes, "SET", format!("new:{calls}:{n}"));
                     if calls > 500 {
@@ -235,14 +235,14 @@ mod tests {
                 }
             }
             for n in 0..3000 {
-                assert_eq!(met.get(&format!("stay:{n}")), Some(&1), "{n} of {shards}");
+                assert_eq!(seen.get(&format!("stay:{n}")), Some(&1), "{n} of {shards}");
             }
             assert!(calls >= shards && calls >= 3000 / count / 4);
         }
     }
 
     #[test]
-    fn cursors_come_back_within_52_bits() {
+    fn cursors_round_trip_within_52_bits() {
         for shards in [1, 2, 5, 128] {
             for shard in [0, shards - 1] {
                 for order in [1 << 26, 12345 << 26, u64::MAX << 26] {

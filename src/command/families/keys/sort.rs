@@ -2,7 +2,7 @@
 //!
 //! Patterns of `BY` and `GET` name keys that nobody can know before the elements are read. Where a hash
 //! tag shows that all of them lie in the slot of what is sorted, that key's shard runs the command;
-//! else one shard does with every shard's keyspace at hand ([`Reach`]).
+//! else one shard does with every shard's keyspace at hand ([`KeyScope`]).
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::spec::{Outcome, Reach};
+use crate::command::spec::{KeyScope, Outcome};
 use crate::resp::{Args, Error, Reply, parse_double, parse_int};
 use crate::slot::slot_of;
 use crate::value::{Kind, List, Member, ValueRef};
@@ -85,19 +85,22 @@ impl<'a> Options<'a> {
 }
 
 /// Positions of the keys: the source, and what `STORE` names last. Patterns lead to others.
-pub(super) fn positions(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
+pub(super) fn positions(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     if args.len() < 2 {
-        return Reach::Named;
+        return KeyScope::Named;
     }
     found.push(1);
     let (mut at, mut store) = (2, None);
-    let mut reach = Reach::Named;
+    let mut scope = KeyScope::Named;
     while at < args.len() {
         if args.is(at, "limit") {
             at += 2;
         } else if args.is(at, "get") || args.is(at, "by") {
             at += 1;
-            reach = reach.max(args.at(at).map_or(reach, |by| reach_of(by, args.get(1))));
+            scope = scope.max(
+                args.at(at)
+                    .map_or(scope, |by| pattern_scope(by, args.get(1))),
+            );
         } else if args.is(at, "store") && at + 1 < args.len() {
             store = Some(at + 1);
             at += 1;
@@ -105,28 +108,28 @@ pub(super) fn positions(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
         at += 1;
     }
     found.extend(store);
-    reach
+    scope
 }
 
 /// As [`positions`], for `SORT_RO`, which stores nothing.
-pub(super) fn position(args: Args<'_>, found: &mut Vec<usize>) -> Reach {
-    let reach = positions(args, found);
+pub(super) fn position(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+    let scope = positions(args, found);
     found.truncate(1);
-    reach
+    scope
 }
 
 /// Where the keys lie that `pattern` leads to for the elements of `key`.
-fn reach_of(pattern: &[u8], key: &[u8]) -> Reach {
+fn pattern_scope(pattern: &[u8], key: &[u8]) -> KeyScope {
     let Some(star) = memchr::memchr(b'*', pattern) else {
-        return Reach::Named;
+        return KeyScope::Named;
     };
     // A tag before the star is theirs whatever an element holds.
     let before = &pattern[..star];
     let open = memchr::memchr(b'{', before);
     let tag = open.and_then(|open| memchr::memchr(b'}', &before[open + 1..]));
     match tag {
-        Some(1..) if slot_of(before) == slot_of(key) => Reach::Slot,
-        _ => Reach::All,
+        Some(1..) if slot_of(before) == slot_of(key) => KeyScope::Slot,
+        _ => KeyScope::All,
     }
 }
 
@@ -151,9 +154,9 @@ pub(super) fn sort<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
             _ => list.push_back(b""),
         }
     }
-    list.settle(context.catalog.encodings());
+    list.update_encoding(context.catalog.encodings());
     let length = list.len();
-    context.at(destination, |context| {
+    context.on_shard_of(destination, |context| {
         context.store(destination, list.into_value())
     });
     Ok(Reply::count(length))
@@ -297,18 +300,18 @@ mod tests {
     #[test]
     fn a_tag_in_every_pattern_keeps_a_sort_in_its_slot() {
         for (line, expected) in [
-            ("SORT a", Reach::Named),
-            ("SORT a BY nosort GET # STORE b", Reach::Named),
-            ("SORT a BY w_*", Reach::All),
-            ("SORT a GET {a}*->field", Reach::Slot),
-            ("SORT {a}x BY {a}w_* GET {a}* STORE b", Reach::Slot),
-            ("SORT_RO {a}x BY {a}w_*", Reach::Slot),
-            ("SORT_RO {a}x BY {a}w_* GET {b}*", Reach::All),
+            ("SORT a", KeyScope::Named),
+            ("SORT a BY nosort GET # STORE b", KeyScope::Named),
+            ("SORT a BY w_*", KeyScope::All),
+            ("SORT a GET {a}*->field", KeyScope::Slot),
+            ("SORT {a}x BY {a}w_* GET {a}* STORE b", KeyScope::Slot),
+            ("SORT_RO {a}x BY {a}w_*", KeyScope::Slot),
+            ("SORT_RO {a}x BY {a}w_* GET {b}*", KeyScope::All),
             // An element may bring a tag of its own.
-            ("SORT {a}x BY *{a}", Reach::All),
-            ("SORT {a}x BY {*}{a}", Reach::All),
-            ("SORT {a}x BY {}{a}*", Reach::All),
-            ("SORT {a}x BY {a*}", Reach::All),
+            ("SORT {a}x BY *{a}", KeyScope::All),
+            ("SORT {a}x BY {*}{a}", KeyScope::All),
+            ("SORT {a}x BY {}{a}*", KeyScope::All),
+            ("SORT {a}x BY {a*}", KeyScope::All),
         ] {
             let mut decoder = Decoder::default();
             decoder.decode(format!("{line}\r\n").as_bytes()).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 
-use super::{databases, del, dump, exists, lifetime, object, place, scan, sort, type_of};
+use super::{databases, del, dump, exists, object, rename, scan, sort, ttl, type_of};
 
 const fn keys(first: i32, last: i32) -> Keys {
     Keys::Range {
@@ -100,71 +100,71 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(55, "type", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::expire),
+        handler: Some(ttl::expire),
         summary: "Sets the expiration time of a key in seconds.",
         ..spec(56, "expire", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::pexpire),
+        handler: Some(ttl::pexpire),
         since: "2.6.0",
         summary: "Sets the expiration time of a key in milliseconds.",
         ..spec(57, "pexpire", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::expireat),
+        handler: Some(ttl::expireat),
         since: "1.2.0",
         summary: "Sets the expiration time of a key to a Unix timestamp.",
         ..spec(58, "expireat", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::pexpireat),
+        handler: Some(ttl::pexpireat),
         since: "2.6.0",
         summary: "Sets the expiration time of a key to a Unix milliseconds timestamp.",
         ..spec(59, "pexpireat", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::ttl),
+        handler: Some(ttl::ttl),
         summary: "Returns the expiration time in seconds of a key.",
         ..spec(60, "ttl", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::pttl),
+        handler: Some(ttl::pttl),
         since: "2.6.0",
         summary: "Returns the expiration time in milliseconds of a key.",
         ..spec(61, "pttl", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::EXPIRETIME),
+        handler: Some(ttl::EXPIRETIME),
         since: "7.0.0",
         summary: "Returns the expiration time of a key as a Unix timestamp.",
         ..spec(62, "expiretime", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::PEXPIRETIME),
+        handler: Some(ttl::PEXPIRETIME),
         since: "7.0.0",
         summary: "Returns the expiration time of a key as a Unix milliseconds timestamp.",
         ..spec(63, "pexpiretime", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::persist),
+        handler: Some(ttl::persist),
         since: "2.2.0",
         summary: "Removes the expiration time of a key.",
         ..spec(64, "persist", 2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(place::rename),
+        handler: Some(rename::rename),
         keys: TWO,
         summary: "Renames a key and overwrites the destination.",
         ..spec(65, "rename", 3, Flags::WRITE)
     },
     Spec {
-        handler: Some(place::renamenx),
+        handler: Some(rename::renamenx),
         keys: TWO,
         summary: "Renames a key only when the target key name doesn't exist.",
         ..spec(66, "renamenx", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(place::copy),
+        handler: Some(rename::copy),
         keys: TWO,
         since: "6.2.0",
         complexity: "O(N) worst case for collections, where N is the number of nested items. O(1) for string values.",
@@ -172,7 +172,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(67, "copy", -3, Flags::WRITE.or(Flags::DENYOOM))
     },
     Spec {
-        handler: Some(place::move_),
+        handler: Some(rename::move_),
         summary: "Moves a key to another database.",
         ..spec(68, "move", 3, Flags::WRITE.or(Flags::FAST))
     },
@@ -282,7 +282,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(79, "sort_ro", -2, Flags::READONLY.or(Flags::MOVABLE_KEYS))
     },
     Spec {
-        handler: Some(lifetime::remove_expired),
+        handler: Some(ttl::remove_expired),
         keys: ALL,
         since: "0.1.0",
         complexity: "O(N) where N is the number of keys.",
@@ -290,14 +290,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(EXPIRE, "__expire", -2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::evict),
+        handler: Some(ttl::evict),
         since: "0.1.0",
         complexity: "O(1)",
         summary: "Removes a key to make room, unless it has changed; proposed by the leader.",
         ..spec(EVICT, "__evict", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
-        handler: Some(lifetime::touched),
+        handler: Some(ttl::touch),
         keys: ALL,
         since: "0.1.0",
         complexity: "O(N) where N is the number of keys.",

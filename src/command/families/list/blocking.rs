@@ -1,7 +1,7 @@
 //! Commands that wait for an element where there is none. What waits is said in `blocking.rs`:
 //! the handlers do what can be done now.
 
-use crate::command::blocking::{Waits, seconds};
+use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Reply};
@@ -10,27 +10,27 @@ use crate::value::ValueRef;
 use super::ends::{self, End};
 
 /// The timeout is the last argument.
-pub(super) const TIMEOUT_LAST: Waits = Waits {
-    timeout_ms: |args| seconds(args.get(args.len() - 1), 0).ok(),
+pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
+    timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     keys: usize::MAX,
     serves: |value, _| match value {
         Some(ValueRef::List(list)) => list.len(),
         _ => 0,
     },
-    line: |_| Vec::new(),
-    marks: false,
-    again: None,
+    queue: |_| Vec::new(),
+    writes_when_empty: false,
+    retry_args: None,
     group_reader: None,
 };
 
 /// The timeout is the first argument.
-pub(super) const TIMEOUT_FIRST: Waits = Waits {
-    timeout_ms: |args| seconds(args.get(1), 0).ok(),
+pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
+    timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
     ..TIMEOUT_LAST
 };
 
 /// The list that elements go to is not waited for.
-pub(super) const FOR_SOURCE: Waits = Waits {
+pub(super) const FOR_SOURCE: BlockingSpec = BlockingSpec {
     keys: 1,
     ..TIMEOUT_LAST
 };
@@ -41,9 +41,9 @@ pub(super) const BRPOP: Handler = |context, args| pop(context, args, End::Right)
 /// One element of the first list that is there.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
     let last = args.len() - 1;
-    seconds(args.get(last), context.now_ms)?;
+    parse_timeout_s(args.get(last), context.now_ms)?;
     for key in args.iter_from(1).take(last - 1) {
-        if let Some(text) = ends::take_one(context, key, end)? {
+        if let Some(text) = ends::pop_one(context, key, end)? {
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),
                 ends::owned(text),
@@ -56,16 +56,16 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
 pub(super) fn blmove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let from = End::parse(args.get(3))?;
     let to = End::parse(args.get(4))?;
-    seconds(args.get(5), context.now_ms)?;
+    parse_timeout_s(args.get(5), context.now_ms)?;
     ends::transfer(context, args, from, to)
 }
 
 pub(super) fn brpoplpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    seconds(args.get(3), context.now_ms)?;
+    parse_timeout_s(args.get(3), context.now_ms)?;
     ends::transfer(context, args, End::Right, End::Left)
 }
 
 pub(super) fn blmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    seconds(args.get(1), context.now_ms)?;
+    parse_timeout_s(args.get(1), context.now_ms)?;
     ends::lmpop(context, args.skip(1))
 }

@@ -53,7 +53,7 @@ fn push<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, create: bool
     if let Some(mut list) = context.change::<List>(key)? {
         args.iter_from(2)
             .for_each(|bytes| end.push(&mut list, bytes));
-        list.settle(limits);
+        list.update_encoding(limits);
         return Ok(Reply::count(list.len()));
     }
     if !create {
@@ -62,7 +62,7 @@ fn push<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, create: bool
     let mut list = List::default();
     args.iter_from(2)
         .for_each(|bytes| end.push(&mut list, bytes));
-    list.settle(limits);
+    list.update_encoding(limits);
     let len = list.len();
     context.set(key, list.into_value(), 0);
     Ok(Reply::count(len))
@@ -79,11 +79,11 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, name: &str) -
     let limit = args.at(2).map(count).transpose()?;
     let key = args.get(1);
     match limit {
-        None => Ok(match take_one(context, key, end)? {
+        None => Ok(match pop_one(context, key, end)? {
             Some(text) => owned(text),
             None => Reply::Null,
         }),
-        Some(limit) => Ok(match take(context, key, end, limit)? {
+        Some(limit) => Ok(match pop_many(context, key, end, limit)? {
             Some(elements) => Reply::Array(elements),
             None => Reply::NullArray,
         }),
@@ -92,7 +92,7 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, name: &str) -
 
 /// Takes one element off a list, and the key away with the last one.
 #[inline]
-pub(super) fn take_one(
+pub(super) fn pop_one(
     context: &mut Context<'_>,
     key: &[u8],
     end: End,
@@ -102,7 +102,7 @@ pub(super) fn take_one(
         return Ok(None);
     };
     let text = end.pop(&mut list);
-    list.settle(limits);
+    list.update_encoding(limits);
     let is_empty = list.is_empty();
     drop(list);
     if is_empty {
@@ -112,7 +112,7 @@ pub(super) fn take_one(
 }
 
 /// Takes up to `limit` elements off a list; `None` when there is no list.
-fn take(
+fn pop_many(
     context: &mut Context<'_>,
     key: &[u8],
     end: End,
@@ -130,7 +130,7 @@ fn take(
         .filter_map(|_| end.pop(&mut list))
         .map(owned)
         .collect();
-    list.settle(limits);
+    list.update_encoding(limits);
     let is_empty = list.is_empty();
     drop(list);
     if is_empty {
@@ -176,18 +176,18 @@ pub(super) fn transfer<'k>(
             return Ok(Reply::Null);
         };
         if is_legacy {
-            list.settle(limits);
+            list.update_encoding(limits);
         }
         to.push(&mut list, &text.as_bytes());
-        list.settle(limits);
+        list.update_encoding(limits);
         return Ok(owned(text));
     }
-    let Some(text) = take_one(context, source, from)? else {
+    let Some(text) = pop_one(context, source, from)? else {
         return Ok(Reply::Null);
     };
     let mut list = context.change_or_create(destination, List::default)?;
     to.push(&mut list, &text.as_bytes());
-    list.settle(limits);
+    list.update_encoding(limits);
     Ok(owned(text))
 }
 
@@ -202,7 +202,7 @@ pub(super) fn lmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         _ => return Err(Error::SYNTAX),
     };
     for key in keys {
-        if let Some(elements) = take(context, key, end, limit)? {
+        if let Some(elements) = pop_many(context, key, end, limit)? {
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),
                 Reply::Array(elements),

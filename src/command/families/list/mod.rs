@@ -1,9 +1,9 @@
 //! List commands: at the ends (`ends`), the same where an element may be waited for (`blocking`), and in
-//! between (`within`).
+//! between (`elements`).
 
 mod blocking;
+mod elements;
 mod ends;
-mod within;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
@@ -13,7 +13,7 @@ const KEYS_AND_TIMEOUT: Keys = Keys::from_first(-2, 1);
 const BLOCKING: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
 /// What takes as many as it is told.
-const POP: Flags = Flags::WRITE_FAST.or(Flags::BY_NUMBER);
+const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// A command on the key at 1; the fields that differ are given.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -60,49 +60,49 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(105, "rpop", -2, POP)
     },
     Spec {
-        handler: Some(within::llen),
+        handler: Some(elements::llen),
         summary: "Returns the length of a list.",
         ..spec(106, "llen", 2, Flags::READ_FAST)
     },
     Spec {
-        handler: Some(within::lrange),
+        handler: Some(elements::lrange),
         complexity: "O(S+N) where S is the distance of start offset from HEAD for small lists, from nearest end (HEAD or TAIL) for large lists; and N is the number of elements in the specified range.",
         summary: "Returns a range of elements from a list.",
         ..spec(107, "lrange", 4, Flags::READ)
     },
     Spec {
-        handler: Some(within::lindex),
+        handler: Some(elements::lindex),
         complexity: "O(N) where N is the number of elements to traverse to get to the element at index. This makes asking for the first or the last element of the list O(1).",
         summary: "Returns an element from a list by its index.",
         ..spec(108, "lindex", 3, Flags::READ)
     },
     Spec {
-        handler: Some(within::lset),
+        handler: Some(elements::lset),
         complexity: "O(N) where N is the length of the list. Setting either the first or the last element of the list is O(1).",
         summary: "Sets the value of an element in a list by its index.",
         ..spec(109, "lset", 4, Flags::GROW)
     },
     Spec {
-        handler: Some(within::linsert),
+        handler: Some(elements::linsert),
         since: "2.2.0",
         complexity: "O(N) where N is the number of elements to traverse before seeing the value pivot. This means that inserting somewhere on the left end on the list (head) can be considered O(1) and inserting somewhere on the right end (tail) is O(N).",
         summary: "Inserts an element before or after another element in a list.",
         ..spec(110, "linsert", 5, Flags::GROW)
     },
     Spec {
-        handler: Some(within::lrem),
+        handler: Some(elements::lrem),
         complexity: "O(N+M) where N is the length of the list and M is the number of elements removed.",
         summary: "Removes elements from a list. Deletes the list if the last element was removed.",
         ..spec(111, "lrem", 4, Flags::WRITE)
     },
     Spec {
-        handler: Some(within::ltrim),
+        handler: Some(elements::ltrim),
         complexity: "O(N) where N is the number of elements to be removed by the operation.",
         summary: "Removes elements from both ends a list. Deletes the list if all elements were trimmed.",
         ..spec(112, "ltrim", 4, Flags::WRITE)
     },
     Spec {
-        handler: Some(within::lpos),
+        handler: Some(elements::lpos),
         since: "6.0.6",
         complexity: "O(N) where N is the number of elements in the list, for the average case. When searching for elements near the head or the tail of the list, or when the MAXLEN option is provided, the command may run in constant time.",
         summary: "Returns the index of matching elements in a list.",

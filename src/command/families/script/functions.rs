@@ -70,8 +70,10 @@ fn add(
     }
     for function in &library.functions {
         let owner = catalog.library_of(function.name.as_bytes());
-        let alike = catalog.functions_like(function.name.as_bytes());
-        let mut owners = owner.into_iter().chain(alike.map(|(_, owner)| owner));
+        let case_variants = catalog.functions_like(function.name.as_bytes());
+        let mut owners = owner
+            .into_iter()
+            .chain(case_variants.map(|(_, owner)| owner));
         // A library that was loaded while case mattered can still be replaced.
         if owner != Some(name) && owners.any(|owner| owner != name) {
             let text = format!("ERR Function {} already exists", function.name);
@@ -98,8 +100,8 @@ fn add(
     one.put_library(name, &row);
     change.rows.extend(one.rows.iter().cloned());
     catalog
-        .make(one)
-        .map_err(|why| Error::new(format!("ERR {why}")))?;
+        .apply_change(one)
+        .map_err(|reason| Error::new(format!("ERR {reason}")))?;
     Ok(library.name)
 }
 
@@ -182,8 +184,8 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
     if policy == Policy::Flush {
         change = without_libraries(&catalog);
         catalog
-            .make(change.clone())
-            .map_err(|why| Error::new(format!("ERR {why}")))?;
+            .apply_change(change.clone())
+            .map_err(|reason| Error::new(format!("ERR {reason}")))?;
     }
     for code in codes {
         add(&mut catalog, &mut change, &code, policy == Policy::Replace)?;
@@ -211,7 +213,7 @@ pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         at += 1;
     }
     let catalog = context.latest_catalog();
-    let mut shown = Vec::new();
+    let mut replies = Vec::new();
     for (name, library) in catalog.libraries() {
         if let Some(pattern) = &pattern
             && !pattern.matches(name)?
@@ -233,9 +235,9 @@ pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
                 Reply::bulk_owned(library.code),
             ]);
         }
-        shown.push(Reply::Map(fields));
+        replies.push(Reply::Map(fields));
     }
-    Ok(Reply::Array(shown))
+    Ok(Reply::Array(replies))
 }
 
 fn describe(function: &Function<'_>) -> Reply<'static> {

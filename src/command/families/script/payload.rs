@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_read_back_and_damage_does_not() {
+    fn libraries_round_trip_and_corruption_is_rejected() {
         let codes = [&b"#!lua name=a"[..], &[b'x'; 300]];
         let payload = write(codes.into_iter());
         assert_eq!(read(&payload).unwrap(), codes);

@@ -11,7 +11,7 @@ use super::limits;
 
 const FLUSH_OPTIONS: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 
-const NO_ROOM: Error = Error::fixed(
+const CACHE_FULL: Error = Error::fixed(
     "ERR script cache is full: clear it with SCRIPT FLUSH, or use EVAL, which does not need it",
 );
 
@@ -53,21 +53,21 @@ impl Sha {
 }
 
 pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    keep(context, args.get(2), true)
+    cache(context, args.get(2), true)
 }
 
 /// What `EVAL_RO` brings is kept as what `EVAL` brings.
-pub fn keep_seen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    keep(context, args.get(1), false)
+pub fn cache_evaluated<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    cache(context, args.get(1), false)
 }
 
-fn keep<'k>(context: &'k mut Context<'_>, body: &[u8], is_loaded: bool) -> Outcome<'k> {
+fn cache<'k>(context: &'k mut Context<'_>, body: &[u8], is_loaded: bool) -> Outcome<'k> {
     lua::check(body, limits(context.catalog).version)?;
     let sha = sha_of(body);
     let catalog = context.latest_catalog();
     match catalog.with_script(sha.as_bytes(), body, is_loaded) {
         Some(change) => context.change_catalog(change)?,
-        None if catalog.script(sha.as_bytes()).is_none() => return Err(NO_ROOM),
+        None if catalog.script(sha.as_bytes()).is_none() => return Err(CACHE_FULL),
         None => {}
     }
     Ok(Reply::bulk_owned(sha))
@@ -75,8 +75,8 @@ fn keep<'k>(context: &'k mut Context<'_>, body: &[u8], is_loaded: bool) -> Outco
 
 pub fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let catalog = context.latest_catalog();
-    let is_there = |sha: &[u8]| catalog.script(&sha.to_ascii_lowercase()).is_some();
-    let found = args.iter_from(2).map(|sha| Reply::flag(is_there(sha)));
+    let is_cached = |sha: &[u8]| catalog.script(&sha.to_ascii_lowercase()).is_some();
+    let found = args.iter_from(2).map(|sha| Reply::flag(is_cached(sha)));
     Ok(Reply::Array(found.collect()))
 }
 

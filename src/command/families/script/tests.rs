@@ -141,7 +141,7 @@ fn is_ours(spec: &Spec) -> bool {
 
 /// The flag `noscript` is compared with Redis' elsewhere.
 #[test]
-fn what_redis_allows_is_allowed_or_listed() {
+fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
     let leaves = public().flat_map(|spec| match spec.subcommands {
         [] => std::slice::from_ref(spec),
         subcommands => subcommands,
@@ -181,7 +181,7 @@ fn what_redis_allows_is_allowed_or_listed() {
 }
 
 #[test]
-fn commands_without_keys_answer_alike_on_every_replica() {
+fn keyless_commands_in_scripts_reply_deterministically() {
     let mut scene = Scene::new();
     for (call, expected) in [
         ("'wait', 1, 0", ":0|"),
@@ -212,8 +212,8 @@ fn commands_without_keys_answer_alike_on_every_replica() {
 }
 
 #[test]
-fn a_set_that_is_not_sorted_is_ordered_in_a_script_alone() {
-    for mut scene in [Scene::new(), Scene::over(3)] {
+fn sort_by_nosort_orders_a_set_only_in_scripts() {
+    for mut scene in [Scene::new(), Scene::with_shards(3)] {
         scene.run_line("sadd s c a b");
         for (rest, expected) in [("", "abc"), (", 'desc'", "cba"), (", 'limit', 1, 1", "b")] {
             for name in ["sort", "sort_ro"] {
@@ -273,7 +273,7 @@ fn work(scene: &mut Scene, body: &str) -> u64 {
 
 #[test]
 fn a_command_that_stops_early_is_not_charged_for_its_whole_value() {
-    let mut scene = Scene::over(3);
+    let mut scene = Scene::with_shards(3);
     let fill = "for i = 1, 20000 do redis.call('rpush', 'l', i) redis.call('sadd', 'big', i) end
         for i = 1, 5000 do redis.call('geoadd', 'geo', 10 + i / 1e5, 50, i) end
         redis.call('sadd', 'small', 1) redis.call('setrange', 'bits', 4e6, 'x') redis.call('setbit', 'bits', 1, 1)";

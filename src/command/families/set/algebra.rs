@@ -13,9 +13,9 @@ enum Operation {
     Difference,
 }
 
-pub(super) const SINTER: Handler = |context, args| answer(context, args, Operation::Intersection);
-pub(super) const SUNION: Handler = |context, args| answer(context, args, Operation::Union);
-pub(super) const SDIFF: Handler = |context, args| answer(context, args, Operation::Difference);
+pub(super) const SINTER: Handler = |context, args| compute(context, args, Operation::Intersection);
+pub(super) const SUNION: Handler = |context, args| compute(context, args, Operation::Union);
+pub(super) const SDIFF: Handler = |context, args| compute(context, args, Operation::Difference);
 
 pub(super) fn sinterstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     store(context, args, Operation::Intersection)
@@ -51,7 +51,7 @@ fn sets<'c, 'a>(
     keys.map(|key| context.read::<Set>(key)).collect()
 }
 
-fn answer<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation) -> Outcome<'k> {
+fn compute<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation) -> Outcome<'k> {
     let sets = sets(context, args.iter_from(1))?;
     Ok(Reply::Set(match operation {
         Operation::Intersection => intersection(sets).map(Member::reply).collect(),
@@ -90,16 +90,18 @@ fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'
     smallest
         .into_iter()
         .flat_map(Set::iter)
-        .filter(move |member| sets[1..].iter().all(|set| set.holds(*member)))
+        .filter(move |member| sets[1..].iter().all(|set| set.contains_member(*member)))
 }
 
 /// The members of the first set that no other has.
 fn difference(sets: Vec<Option<&Set>>) -> impl Iterator<Item = Member<'_>> {
     let first = sets.first().copied().flatten();
-    first
-        .into_iter()
-        .flat_map(Set::iter)
-        .filter(move |member| !sets[1..].iter().flatten().any(|set| set.holds(*member)))
+    first.into_iter().flat_map(Set::iter).filter(move |member| {
+        !sets[1..]
+            .iter()
+            .flatten()
+            .any(|set| set.contains_member(*member))
+    })
 }
 
 fn union(sets: Vec<Option<&Set>>, limits: &EncodingLimits) -> Set {

@@ -22,7 +22,7 @@ pub(super) fn sadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     }
     let mut set = match context.is_legacy {
         true => Set::default(),
-        false => Set::expecting(args.len() - 2, args.get(2), limits),
+        false => Set::with_size_hint(args.len() - 2, args.get(2), limits),
     };
     let added = members.filter(|member| set.insert(member, limits)).count();
     context.set(key, set.into_value(), 0);
@@ -79,22 +79,22 @@ pub(super) fn smove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let Some(set) = context.peek::<Set>(source)? else {
         return Ok(Reply::Int(0));
     };
-    let there = set.contains(member);
+    let is_member = set.contains(member);
     context.peek::<Set>(destination)?;
-    if !there || source == destination {
-        return Ok(Reply::flag(there));
+    if !is_member || source == destination {
+        return Ok(Reply::flag(is_member));
     }
     if let Some(mut set) = context.change::<Set>(source)? {
         set.remove(member);
     }
     context.remove_if_empty(source);
-    let there = context
+    let is_member = context
         .peek::<Set>(destination)?
         .is_some_and(|set| set.contains(member));
-    if !there {
+    if !is_member {
         let limits = context.catalog.encodings();
         context
-            .change_or_create(destination, || Set::expecting(1, member, limits))?
+            .change_or_create(destination, || Set::with_size_hint(1, member, limits))?
             .insert(member, limits);
     }
     Ok(Reply::Int(1))
@@ -118,12 +118,12 @@ pub(super) fn spop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     if taken == 0 {
         return Ok(none);
     }
-    let mut rng = context.draws();
+    let mut rng = context.fork_rng();
     let Some(mut set) = context.change::<Set>(key)? else {
         return Ok(none);
     };
     let mut members = (0..taken)
-        .filter_map(|gone| set.remove_at(rng.below(len - gone)))
+        .filter_map(|removed| set.remove_at(rng.below(len - removed)))
         .map(|member| Reply::bulk_owned(&*member.as_bytes()));
     let reply = match limit {
         Some(_) => Reply::Set(members.collect()),
@@ -141,7 +141,7 @@ pub(super) fn srandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         return Err(Error::SYNTAX);
     }
     let count = args.at(2).map(negatable).transpose()?;
-    let mut rng = context.draws();
+    let mut rng = context.fork_rng();
     let Some(set) = context.read::<Set>(args.get(1))? else {
         return Ok(match count {
             Some(_) => Reply::Array(Vec::new()),
@@ -167,7 +167,7 @@ pub(super) fn sscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let (next, members) = set.scan(cursor, options.count);
     let (mut found, mut digits) = (Vec::new(), itoa::Buffer::new());
     for member in members {
-        if options.select(member.bytes(&mut digits))? {
+        if options.matches(member.bytes(&mut digits))? {
             found.push(member.reply());
         }
     }

@@ -10,7 +10,7 @@ const TWO_KEYS: Keys = Keys::from_first(2, 1);
 const EVERY_KEY: Keys = Keys::from_first(-1, 1);
 
 /// What takes as many as it is told.
-const POP: Flags = Flags::WRITE_FAST.or(Flags::BY_NUMBER);
+const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// A command on the key at 1; the fields that differ are given.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {

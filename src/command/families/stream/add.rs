@@ -9,7 +9,7 @@ use crate::resp::{Args, Error, Reply};
 use crate::value::{EncodingLimits, References, Stream, StreamId, Trim, TrimTo};
 
 use super::idempotency::{self, Message};
-use super::{ids, release};
+use super::{delete, ids};
 
 /// The id that a new entry is to have.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +33,7 @@ impl NewId {
     }
 
     /// The id in a stream whose last one is `last`.
-    fn behind(self, last: StreamId, now_ms: u64) -> Result<StreamId, Error> {
+    fn resolve(self, last: StreamId, now_ms: u64) -> Result<StreamId, Error> {
         let first_of = |ms| StreamId { ms, seq: 0 };
         let id = match self {
             NewId::Now if now_ms > last.ms => Some(first_of(now_ms)),
@@ -103,17 +103,17 @@ impl<'a> Options<'a> {
                     ));
                 }
                 // A mark with nothing behind it is taken for the threshold.
-                let mark =
-                    value.filter(|mark| at + 2 < args.len() && matches!(mark, [b'=' | b'~']));
-                is_approximate = mark.is_some_and(|mark| mark == b"~");
-                at += 1 + usize::from(mark.is_some());
+                let operator = value
+                    .filter(|operator| at + 2 < args.len() && matches!(operator, [b'=' | b'~']));
+                is_approximate = operator.is_some_and(|operator| operator == b"~");
+                at += 1 + usize::from(operator.is_some());
                 to = Some(threshold(args.get(at), by_length)?);
             } else if let Some(value) = value.filter(|_| args.is(at, "limit")) {
-                limit = Some(positive(value, "ERR The LIMIT argument must be >= 0.")?);
+                limit = Some(non_negative(value, "ERR The LIMIT argument must be >= 0.")?);
                 at += 1;
             } else if is_v2
                 && references.is_none()
-                && let Some(named) = release::references_at(args, at)
+                && let Some(named) = delete::references_at(args, at)
             {
                 references = Some(named);
             } else if is_v2
@@ -181,7 +181,7 @@ fn trim_limit(
         Some(_) if !is_approximate => Err(Error::fixed(
             "ERR syntax error, LIMIT cannot be used without the special ~ option",
         )),
-        None if is_approximate => Ok(limit_of_blocks(limits)),
+        None if is_approximate => Ok(default_trim_limit(limits)),
         None | Some(0) => Ok(usize::MAX),
         Some(limit) => Ok(limit),
     }
@@ -189,17 +189,17 @@ fn trim_limit(
 
 fn threshold(argument: &[u8], by_length: bool) -> Result<TrimTo, Error> {
     match by_length {
-        true => positive(argument, "ERR The MAXLEN argument must be >= 0.").map(TrimTo::Length),
+        true => non_negative(argument, "ERR The MAXLEN argument must be >= 0.").map(TrimTo::Length),
         false => ids::parse(argument, 0).map(TrimTo::Id),
     }
 }
 
-fn positive(argument: &[u8], text: &'static str) -> Result<usize, Error> {
+fn non_negative(argument: &[u8], text: &'static str) -> Result<usize, Error> {
     usize::try_from(integer(argument)?).map_err(|_| Error::fixed(text))
 }
 
 /// How many entries an approximate trim takes at most, as in Redis.
-fn limit_of_blocks(limits: &EncodingLimits) -> usize {
+fn default_trim_limit(limits: &EncodingLimits) -> usize {
     // Where blocks have no limit, they count as if they had the usual one.
     let entries = match limits.stream_entries {
         0 => EncodingLimits::default().stream_entries,
@@ -250,7 +250,7 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         ));
     }
     let now_ms = context.now_ms;
-    let id = id.behind(last, now_ms)?;
+    let id = id.resolve(last, now_ms)?;
     if args.skip(fields_at).bytes() > STREAM_ENTRY_BYTES_MAX {
         return Err(Error::fixed("ERR Elements are too large to be stored"));
     }
@@ -263,12 +263,12 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         stream.idempotency_mut().record(producer, iid, id);
     }
     let trimmed = trim.map_or(0, |trim| {
-        let cut = stream.cut(&trim);
-        stream.trim(cut)
+        let plan = stream.plan_trim(&trim);
+        stream.trim(plan)
     });
     drop(stream);
     if trimmed > 0 {
-        context.gate().note_besides(key, "xtrim");
+        context.write_handle().record_secondary(key, "xtrim");
     }
     Ok(ids::reply(id))
 }
@@ -284,10 +284,10 @@ pub(super) fn xtrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         return Ok(Reply::Int(0));
     };
     let stream = entry.read::<Stream>().ok_or(Error::WRONG_TYPE)?;
-    let cut = stream.cut(&trim);
-    if cut.is_nothing() {
+    let plan = stream.plan_trim(&trim);
+    if plan.is_empty() {
         return Ok(Reply::Int(0));
     }
     let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
-    Ok(Reply::count(stream.trim(cut)))
+    Ok(Reply::count(stream.trim(plan)))
 }

@@ -7,10 +7,10 @@ use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{Claim, Claimed, Stream, StreamId};
 
-use super::{JOINED, ids, rules};
+use super::{CONSUMER_CREATED, ids, rules};
 
 /// Pending entries that `XAUTOCLAIM` looks at for each that it may claim.
-const LOOKS: usize = 10;
+const SCAN_FACTOR: usize = 10;
 
 /// Entries that it claims unless `COUNT` says otherwise.
 const COUNT: usize = 100;
@@ -34,7 +34,7 @@ fn check_group(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Has the consumer of a claim join its group if need be, and lets `act` claim.
-fn claiming<R>(
+fn with_consumer<R>(
     context: &mut Context<'_>,
     key: &[u8],
     claim: &Claim<'_>,
@@ -43,12 +43,15 @@ fn claiming<R>(
     let Some(mut stream) = context.change::<Stream>(key)? else {
         return Ok(None);
     };
-    let has_joined =
-        stream.change_group(claim.group, |group| group.see(claim.consumer, claim.now_ms));
+    let is_new_consumer = stream.change_group(claim.group, |group| {
+        group.touch_consumer(claim.consumer, claim.now_ms)
+    });
     let result = act(&mut stream);
     drop(stream);
-    if has_joined == Some(true) {
-        context.gate().note_besides(key, JOINED);
+    if is_new_consumer == Some(true) {
+        context
+            .write_handle()
+            .record_secondary(key, CONSUMER_CREATED);
     }
     Ok(Some(result))
 }
@@ -73,7 +76,7 @@ fn entries<'k>(
 struct Options {
     delivered_ms: Option<i64>,
     deliveries: Option<i64>,
-    forces: bool,
+    force: bool,
     only_ids: bool,
     last_id: StreamId,
 }
@@ -85,7 +88,7 @@ impl Options {
             let value = args.at(at + 1);
             let with_value = |word: &str| value.filter(|_| args.is(at, word));
             if args.is(at, "force") {
-                options.forces = true;
+                options.force = true;
             } else if args.is(at, "justid") {
                 options.only_ids = true;
             } else if let Some(value) = with_value("idle") {
@@ -136,16 +139,16 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: delivered_ms.unwrap_or(now_ms),
         deliveries,
-        counts: !options.only_ids,
-        forces: options.forces,
+        counts_delivery: !options.only_ids,
+        force: options.force,
         rules: rules(context),
     };
     // The form in which Redis replicates `XREADGROUP`.
     let is_read = context.is_from_source()
         && context.since(version::SECOND)
-        && options.forces
+        && options.force
         && given == [options.last_id];
-    let claimed = claiming(context, key, &claim, |stream| {
+    let claimed = with_consumer(context, key, &claim, |stream| {
         if is_read {
             stream.count_replicated_read(claim.group, options.last_id);
         }
@@ -161,35 +164,41 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 
 /// What an `XAUTOCLAIM` comes to.
 #[derive(Default)]
-struct Swept {
+struct AutoClaimResult {
     claimed: Vec<StreamId>,
     /// Entries that were deleted, and are pending no more.
-    gone: Vec<StreamId>,
+    deleted: Vec<StreamId>,
     /// Where the next one goes on; `0-0` at the end.
     next: StreamId,
 }
 
 /// Claims up to `count` pending entries from an id on.
-fn sweep(stream: &mut Stream, claim: &Claim<'_>, from: StreamId, count: usize) -> Swept {
+fn auto_claim(
+    stream: &mut Stream,
+    claim: &Claim<'_>,
+    from: StreamId,
+    count: usize,
+) -> AutoClaimResult {
     let next_of = |stream: &Stream, from: StreamId| {
         let mut pending = stream.group(claim.group)?.pending_from(from);
         pending.next().map(|pending| pending.id)
     };
-    let mut swept = Swept::default();
+    let mut outcome = AutoClaimResult::default();
     let mut next = next_of(stream, from);
-    for _ in 0..count.saturating_mul(LOOKS) {
-        let Some(id) = next.filter(|_| swept.claimed.len() + swept.gone.len() < count) else {
+    for _ in 0..count.saturating_mul(SCAN_FACTOR) {
+        let Some(id) = next.filter(|_| outcome.claimed.len() + outcome.deleted.len() < count)
+        else {
             break;
         };
         match stream.claim(id, claim) {
-            Claimed::Yes => swept.claimed.push(id),
-            Claimed::Gone => swept.gone.push(id),
+            Claimed::Yes => outcome.claimed.push(id),
+            Claimed::Deleted => outcome.deleted.push(id),
             Claimed::No => {}
         }
         next = id.next().and_then(|from| next_of(stream, from));
     }
-    swept.next = next.unwrap_or_default();
-    swept
+    outcome.next = next.unwrap_or_default();
+    outcome
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
@@ -222,22 +231,22 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         idle_ms_min: u64::try_from(idle_ms_min).unwrap_or(0),
         delivered_ms: now_ms,
         deliveries: None,
-        counts: !only_ids,
-        forces: false,
+        counts_delivery: !only_ids,
+        force: false,
         rules: rules(context),
     };
-    let swept = claiming(context, key, &claim, |stream| {
-        sweep(stream, &claim, from, count)
+    let outcome = with_consumer(context, key, &claim, |stream| {
+        auto_claim(stream, &claim, from, count)
     })?;
-    let Swept {
+    let AutoClaimResult {
         claimed,
-        gone,
+        deleted,
         next,
-    } = swept.unwrap_or_default();
-    let gone = gone.into_iter().map(ids::reply).collect();
+    } = outcome.unwrap_or_default();
+    let deleted = deleted.into_iter().map(ids::reply).collect();
     Ok(Reply::Array(vec![
         ids::reply(next),
         entries(context, key, claimed, only_ids)?,
-        Reply::Array(gone),
+        Reply::Array(deleted),
     ]))
 }

@@ -12,17 +12,17 @@ use super::ids;
 /// Options behind the id.
 #[derive(Default)]
 struct Options {
-    makes_stream: bool,
+    mkstream: bool,
     entries_read: Option<u64>,
 }
 
 impl Options {
-    fn parse(args: Args<'_>, may_make: bool) -> Result<Options, Error> {
+    fn parse(args: Args<'_>, allow_mkstream: bool) -> Result<Options, Error> {
         let (mut options, mut at) = (Options::default(), 5);
         while at < args.len() {
             let value = args.at(at + 1);
-            if may_make && args.is(at, "mkstream") {
-                options.makes_stream = true;
+            if allow_mkstream && args.is(at, "mkstream") {
+                options.mkstream = true;
             } else if let Some(value) = value.filter(|_| args.is(at, "entriesread")) {
                 options.entries_read = match integer(value)? {
                     -1 => None,
@@ -68,7 +68,7 @@ fn group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Group, Erro
 pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = Options::parse(args, true)?;
     let (key, name) = (args.get(2), args.get(3));
-    let stream = match options.makes_stream {
+    let stream = match options.mkstream {
         true => context.peek::<Stream>(key)?,
         false => Some(stream(context, args)?),
     };
@@ -121,7 +121,7 @@ pub(super) fn createconsumer<'k>(context: &'k mut Context<'_>, args: Args<'_>) -
         return Ok(Reply::Int(0));
     }
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
-        stream.change_group(args.get(3), |group| group.see(name, now_ms));
+        stream.change_group(args.get(3), |group| group.touch_consumer(name, now_ms));
     }
     Ok(Reply::Int(1))
 }
@@ -133,7 +133,7 @@ pub(super) fn delconsumer<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     }
     let mut pending = None;
     if let Some(mut stream) = context.change::<Stream>(args.get(2))? {
-        pending = stream.change_group(args.get(3), |group| group.leave(name));
+        pending = stream.change_group(args.get(3), |group| group.remove_consumer(name));
     }
     Ok(Reply::count(pending.flatten().unwrap_or(0)))
 }

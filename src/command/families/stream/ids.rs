@@ -20,18 +20,18 @@ pub(super) fn parse(argument: &[u8], seq: u64) -> Result<StreamId, Error> {
     }
 }
 
-/// The first id of a range, see [`end`].
+/// The first id of a range, see [`bound`].
 pub(super) fn start(argument: &[u8]) -> Result<StreamId, Error> {
-    let refused = "ERR invalid start ID for the interval";
-    end(argument, 0, StreamId::next, refused)
+    let message = "ERR invalid start ID for the interval";
+    bound(argument, 0, StreamId::next, message)
 }
 
 /// Both ends of a range.
 pub(super) fn interval(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), Error> {
-    let refused = "ERR invalid end ID for the interval";
+    let message = "ERR invalid end ID for the interval";
     Ok((
         start(from)?,
-        end(to, u64::MAX, StreamId::previous, refused)?,
+        bound(to, u64::MAX, StreamId::previous, message)?,
     ))
 }
 
@@ -39,17 +39,17 @@ pub(super) fn interval(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), E
 /// bracket is not part of the range: the id that `inward` gives stands for it.
 ///
 /// # Errors
-/// `refused` where no id is left.
-fn end(
+/// `message` where no id is left.
+fn bound(
     argument: &[u8],
     seq: u64,
     inward: fn(StreamId) -> Option<StreamId>,
-    refused: &'static str,
+    message: &'static str,
 ) -> Result<StreamId, Error> {
     match argument {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),
-        [b'(', id @ ..] if !id.is_empty() => inward(parse(id, seq)?).ok_or(Error::fixed(refused)),
+        [b'(', id @ ..] if !id.is_empty() => inward(parse(id, seq)?).ok_or(Error::fixed(message)),
         id => parse(id, seq),
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             let count = if count == 0 { usize::MAX } else { count };
             let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
             let groups = stream.groups();
-            let groups = groups.map(|(name, group)| whole_group(stream, name, group, count, rules));
+            let groups = groups.map(|(name, group)| full_group(stream, name, group, count, rules));
             fields.extend([
                 ("entries", Reply::Array(entries.map(ids::entry).collect())),
                 ("groups", Reply::Array(groups.collect())),
@@ -86,8 +86,8 @@ pub(super) fn groups<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             ("consumers", Reply::count(group.consumer_count())),
             ("pending", Reply::count(group.pending())),
             ("last-delivered-id", ids::reply(group.last_id)),
-            ("entries-read", known(group.entries_read)),
-            ("lag", known(stream.lag(group, rules))),
+            ("entries-read", count_or_null(group.entries_read)),
+            ("lag", count_or_null(stream.lag(group, rules))),
         ])
     });
     Ok(Reply::Array(groups.collect()))
@@ -105,14 +105,14 @@ pub(super) fn consumers<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Out
             ("name", Reply::bulk(&consumer.name)),
             ("pending", Reply::count(consumer.pending())),
             ("idle", Reply::Int(since(consumer.seen_ms) as i64)),
-            ("inactive", known_or_never(consumer.active_ms.map(since))),
+            ("inactive", ms_or_never(consumer.active_ms.map(since))),
         ])
     });
     Ok(Reply::Array(consumers.collect()))
 }
 
 /// A group with its consumers, and of each as many pending entries.
-fn whole_group<'k>(
+fn full_group<'k>(
     stream: &'k Stream,
     name: &'k [u8],
     group: &'k Group,
@@ -121,17 +121,17 @@ fn whole_group<'k>(
 ) -> Reply<'k> {
     let pending = group.pending_from(StreamId::MIN).take(count);
     let pending = pending.map(|one| {
-        let [id, delivered, deliveries] = whole_pending(one);
+        let [id, delivered, deliveries] = pending_fields(one);
         let consumer = Reply::bulk(group.consumer_of(one));
         Reply::Array(vec![id, consumer, delivered, deliveries])
     });
     let consumers = group.consumers();
-    let consumers = consumers.map(|consumer| whole_consumer(group, consumer, count));
+    let consumers = consumers.map(|consumer| full_consumer(group, consumer, count));
     let mut fields = vec![
         ("name", Reply::bulk(name)),
         ("last-delivered-id", ids::reply(group.last_id)),
-        ("entries-read", known(group.entries_read)),
-        ("lag", known(stream.lag(group, rules))),
+        ("entries-read", count_or_null(group.entries_read)),
+        ("lag", count_or_null(stream.lag(group, rules))),
         ("pel-count", Reply::count(group.pending())),
     ];
     let released = group.released().len();
@@ -143,20 +143,20 @@ fn whole_group<'k>(
     map(fields)
 }
 
-fn whole_consumer<'k>(group: &'k Group, consumer: &'k Consumer, count: usize) -> Reply<'k> {
-    let pending = group.pending_with(consumer, StreamId::MIN).take(count);
-    let pending = pending.map(|one| Reply::Array(whole_pending(one).into()));
+fn full_consumer<'k>(group: &'k Group, consumer: &'k Consumer, count: usize) -> Reply<'k> {
+    let pending = group.pending_of(consumer, StreamId::MIN).take(count);
+    let pending = pending.map(|one| Reply::Array(pending_fields(one).into()));
     map(vec![
         ("name", Reply::bulk(&consumer.name)),
         ("seen-time", Reply::Int(consumer.seen_ms as i64)),
-        ("active-time", known_or_never(consumer.active_ms)),
+        ("active-time", ms_or_never(consumer.active_ms)),
         ("pel-count", Reply::count(consumer.pending())),
         ("pending", Reply::Array(pending.collect())),
     ])
 }
 
 /// Its id, when it was delivered, and how often.
-fn whole_pending(pending: Pending) -> [Reply<'static>; 3] {
+fn pending_fields(pending: Pending) -> [Reply<'static>; 3] {
     [
         ids::reply(pending.id),
         Reply::Int(pending.delivered_ms as i64),
@@ -164,12 +164,12 @@ fn whole_pending(pending: Pending) -> [Reply<'static>; 3] {
     ]
 }
 
-fn known(count: Option<u64>) -> Reply<'static> {
+fn count_or_null(count: Option<u64>) -> Reply<'static> {
     count.map_or(Reply::Null, |count| Reply::Int(count as i64))
 }
 
 /// A time in ms, -1 for never.
-fn known_or_never(ms: Option<u64>) -> Reply<'static> {
+fn ms_or_never(ms: Option<u64>) -> Reply<'static> {
     Reply::Int(ms.map_or(-1, |ms| ms as i64))
 }
 

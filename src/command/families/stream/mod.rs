@@ -1,5 +1,5 @@
 //! Stream commands: what adds and trims (`add`), ranges (`range`), reading on from an id (`read`), changes
-//! of what is there (`change`, `release`), and what is known of the whole (`info`).
+//! of what is there (`change`, `delete`), and what is known of the whole (`info`).
 //!
 //! For groups of consumers: the groups themselves (`group`), reading for one (`read_group`), what is pending
 //! (`pending`), and who takes it over (`claim`). Propagation to Redis replicas: `propagation`.
@@ -9,6 +9,7 @@
 mod add;
 mod change;
 mod claim;
+mod delete;
 mod group;
 mod idempotency;
 mod ids;
@@ -19,7 +20,6 @@ pub(in crate::command) mod propagation;
 mod range;
 mod read;
 mod read_group;
-mod release;
 mod request;
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
 }
 
 /// What Redis calls it when a consumer asks for the first time.
-const JOINED: &str = "xgroup-createconsumer";
+const CONSUMER_CREATED: &str = "xgroup-createconsumer";
 
 /// A command on the key at 1; the fields that differ are given.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -158,14 +158,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(392, "xautoclaim", -6, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(release::XACKDEL),
+        handler: Some(delete::XACKDEL),
         since: "8.2.0",
         complexity: "O(1) for each entry ID processed.",
         summary: "Acknowledges and conditionally deletes one or multiple entries for a stream consumer group.",
         ..spec(395, "xackdel", -6, Flags::WRITE_FAST)
     },
     Spec {
-        handler: Some(release::XDELEX),
+        handler: Some(delete::XDELEX),
         since: "8.2.0",
         complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
         summary: "Deletes one or multiple entries from the stream, with regard to the groups that know of them.",

@@ -23,7 +23,7 @@ enum Deliveries {
 pub(super) struct Request {
     deliveries: Deliveries,
     /// An entry that is not pending becomes so.
-    forces: bool,
+    force: bool,
     pub ids: Vec<StreamId>,
 }
 
@@ -37,7 +37,7 @@ impl Request {
         let mode = modes.into_iter().find(|(word, _)| args.is(3, word));
         let (_, mut deliveries) =
             mode.ok_or(Error::fixed("ERR mode must be SILENT, FAIL, or FATAL"))?;
-        let (mut forces, mut id_arguments, mut at) = (false, None, 4);
+        let (mut force, mut id_arguments, mut at) = (false, None, 4);
         while at < args.len() {
             let value = args.at(at + 1);
             if let Some(count) = value.filter(|_| args.is(at, "ids")) {
@@ -53,7 +53,7 @@ impl Request {
                 deliveries = Deliveries::Set(count.map_err(|_| Error::fixed(text))?);
                 at += 1;
             } else if args.is(at, "force") {
-                forces = true;
+                force = true;
             } else {
                 let option = args.get(at).escape_ascii();
                 return Err(Error::new(format!(
@@ -66,7 +66,7 @@ impl Request {
         let ids = ids.map(|at| ids::parse(args.get(at), 0));
         Ok(Request {
             deliveries,
-            forces,
+            force,
             ids: ids.collect::<Result<_, _>>()?,
         })
     }
@@ -80,10 +80,10 @@ pub(super) fn xnack<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let (stream, group) = found.ok_or_else(|| ids::no_group(key, name))?;
     let Request {
         deliveries,
-        forces,
+        force,
         mut ids,
     } = Request::parse(args)?;
-    ids.retain(|id| group.pending_at(*id).is_some() || (forces && stream.contains(*id)));
+    ids.retain(|id| group.pending_at(*id).is_some() || (force && stream.contains(*id)));
     if !ids.is_empty()
         && let Some(mut stream) = context.change::<Stream>(key)?
     {

@@ -74,8 +74,8 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let Some(filter) = filter else {
         return Ok(summary(group));
     };
-    let is_meant = |pending: &Pending| pending.is_idle_for(filter.idle_ms_min, now_ms);
-    let show = |pending: Pending| {
+    let is_idle = |pending: &Pending| pending.is_idle_for(filter.idle_ms_min, now_ms);
+    let to_reply = |pending: Pending| {
         let idle_ms = match pending.is_released() {
             true => -1,
             false => now_ms.saturating_sub(pending.delivered_ms) as i64,
@@ -90,18 +90,18 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let all: Box<dyn Iterator<Item = Pending>> = match filter.consumer {
         None => Box::new(group.pending_from(filter.from)),
         Some(name) => match group.consumer(name) {
-            Some(consumer) => Box::new(group.pending_with(consumer, filter.from)),
+            Some(consumer) => Box::new(group.pending_of(consumer, filter.from)),
             None => return Ok(Reply::Array(Vec::new())),
         },
     };
     let within = all.take_while(|pending| pending.id <= filter.to);
-    let meant = within.filter(is_meant).take(filter.count);
-    Ok(Reply::Array(meant.map(show).collect()))
+    let selected = within.filter(is_idle).take(filter.count);
+    Ok(Reply::Array(selected.map(to_reply).collect()))
 }
 
 /// How many entries are pending, between which ids, and with whom.
 fn summary(group: &Group) -> Reply<'_> {
-    let Some((first, last)) = group.pending_ends() else {
+    let Some((first, last)) = group.pending_bounds() else {
         let nothing = vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray];
         return Reply::Array(nothing);
     };

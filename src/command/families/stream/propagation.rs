@@ -13,28 +13,28 @@ use crate::value::{EncodingLimits, Group, References, Stream, StreamId, Trim, Tr
 
 use super::add::{Options, Syntax};
 use super::request::Request;
-use super::{JOINED, ids, nack};
+use super::{CONSUMER_CREATED, ids, nack};
 
 /// Entries that a command has answered with, by their keys where it names several.
-pub type Given = Vec<(Vec<u8>, Vec<StreamId>)>;
+pub type IdsByKey = Vec<(Vec<u8>, Vec<StreamId>)>;
 
 /// Takes a command.
-type Put<'p> = dyn FnMut(&[&[u8]]) + 'p;
+type Emit<'p> = dyn FnMut(&[&[u8]]) + 'p;
 
 /// Tells of the entry that an `XADD` has added with this id.
-pub fn tell_added(args: Args<'_>, id: &[u8], put: &mut Put<'_>) {
+pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
     let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
     let (fields_at, message) = options.map_or((args.len(), None), |options| {
         (options.fields_at, options.message)
     });
-    let mut tell = |first: &[&[u8]]| {
+    let mut emit_with_fields = |first: &[&[u8]]| {
         let words = first.iter().copied().chain(args.iter_from(fields_at));
-        put(&words.collect::<Vec<_>>());
+        emit(&words.collect::<Vec<_>>());
     };
     let key = args.get(1);
     if let Some(message) = message {
         let (producer, iid) = (message.producer, message.iid(args, fields_at));
-        tell(&[
+        emit_with_fields(&[
             Propagated::LOSSLESS,
             b"XADD",
             key,
@@ -44,20 +44,20 @@ pub fn tell_added(args: Args<'_>, id: &[u8], put: &mut Put<'_>) {
             id,
         ]);
     }
-    tell(&[b"XADD", key, id]);
+    emit_with_fields(&[b"XADD", key, id]);
 }
 
 /// What a trim with `DELREF` or `ACKED` may do that the stream's new length does not tell.
 #[derive(Default)]
-pub struct Trimming {
+pub struct TrimEffects {
     references: References,
     /// A superset of the ids that it deletes out of order, or that stop being pending.
     ids: Vec<StreamId>,
 }
 
-impl Trimming {
+impl TrimEffects {
     /// Of an `XADD` or `XTRIM` that is about to run. Costs as much as the trim itself.
-    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<Trimming> {
+    pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<TrimEffects> {
         let (is_add, limits) = (spec.name == "xadd", context.catalog.encodings());
         let options = Options::parse(args, is_add, Syntax::of(context), limits).ok()?;
         let trim = options
@@ -69,35 +69,41 @@ impl Trimming {
             to => to,
         };
         let stream = context.peek::<Stream>(args.get(1)).ok()??;
-        Some(Trimming {
+        Some(TrimEffects {
             references: trim.references,
-            ids: stream.cut(&Trim { to, ..trim }).into_ids(),
+            ids: stream.plan_trim(&Trim { to, ..trim }).into_ids(),
         })
     }
 
     /// Tells how a stream was trimmed; `added` is the id of the entry that the command added.
-    pub fn tell(&self, key: &[u8], stream: &Stream, added: Option<&[u8]>, put: &mut Put<'_>) {
+    pub fn propagate(
+        &self,
+        key: &[u8],
+        stream: &Stream,
+        added: Option<&[u8]>,
+        emit: &mut Emit<'_>,
+    ) {
         let added = added.and_then(|id| ids::parse(id, 0).ok());
-        let gone = || {
+        let deleted = || {
             let ids = self.ids.iter().copied().chain(added);
             ids.filter(|id| !stream.contains(*id))
         };
         match self.references {
             References::Keep => {}
             References::Delete => {
-                let gone: Vec<_> = gone().map(ids::text).collect();
+                let deleted: Vec<_> = deleted().map(ids::text).collect();
                 for (name, _) in stream.groups() {
-                    put_ids(&[b"XACK", key, name], &gone, put);
+                    emit_ids(&[b"XACK", key, name], &deleted, emit);
                 }
             }
             References::Acked => {
                 let first = stream.first().map_or(StreamId::MAX, |first| first.id);
-                let holes: Vec<_> = gone().filter(|id| *id > first).map(ids::text).collect();
-                put_ids(&[b"XDEL", key], &holes, put);
+                let holes: Vec<_> = deleted().filter(|id| *id > first).map(ids::text).collect();
+                emit_ids(&[b"XDEL", key], &holes, emit);
             }
         }
         // What else has gone was at the front.
-        put(&[
+        emit(&[
             b"XTRIM",
             key,
             b"MAXLEN",
@@ -108,22 +114,22 @@ impl Trimming {
 
 /// Tells which entries an `XNACK` has released. False, and nothing is told, where one of them was deleted: no command
 /// of Redis 7.0 changes its owner.
-pub fn tell_nacked(stream: &Stream, args: Args<'_>, put: &mut Put<'_>) -> bool {
+pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> bool {
     let (key, name) = (args.get(1), args.get(2));
     let (Some(group), Ok(request)) = (stream.group(name), nack::Request::parse(args)) else {
         return false;
     };
     let mut ids = request.ids;
     ids.retain(|id| group.pending_at(*id).is_some());
-    let are_there = ids.iter().all(|id| stream.contains(*id));
-    if are_there {
-        tell_pending(key, name, group, ids.iter().copied(), put);
+    let all_exist = ids.iter().all(|id| stream.contains(*id));
+    if all_exist {
+        propagate_pending(key, name, group, ids.iter().copied(), emit);
         let (count, ids) = (ids.len().to_string(), ids.into_iter().map(ids::text));
         let release = [Propagated::LOSSLESS, b"XNACK", key, name, b"FAIL", b"IDS"];
         let release = [&release[..], &[count.as_bytes()]].concat();
-        put_ids(&release, &ids.collect::<Vec<_>>(), put);
+        emit_ids(&release, &ids.collect::<Vec<_>>(), emit);
         if group.consumer(b"").is_none() {
-            put(&[
+            emit(&[
                 Propagated::LOSSLESS,
                 b"XGROUP",
                 b"DELCONSUMER",
@@ -133,11 +139,11 @@ pub fn tell_nacked(stream: &Stream, args: Args<'_>, put: &mut Put<'_>) -> bool {
             ]);
         }
     }
-    are_there
+    all_exist
 }
 
 /// The entries in a reply. Of `XCLAIM` none: it names them itself, with those that were gone.
-pub fn given(name: &str, reply: &Reply<'_>) -> Given {
+pub fn reply_ids(name: &str, reply: &Reply<'_>) -> IdsByKey {
     let of_key = |key: &Reply<'_>, entries: &Reply<'_>| match key {
         Reply::Bulk(key) => Some((key.to_vec(), ids_in(entries))),
         _ => None,
@@ -161,7 +167,7 @@ pub fn given(name: &str, reply: &Reply<'_>) -> Given {
             let ids = items.iter().skip(1).flat_map(ids_in);
             vec![(Vec::new(), ids.collect())]
         }
-        _ => Given::new(),
+        _ => IdsByKey::new(),
     }
 }
 
@@ -185,88 +191,91 @@ fn ids_in(entries: &Reply<'_>) -> Vec<StreamId> {
 
 /// What an `XREADGROUP` with `CLAIM` that is about to run may find pending and deleted: then it is pending no more, and
 /// the reply does not say so. O(pending) where something is pending for long enough, else O(1).
-pub fn gone(context: &Context<'_>, args: Args<'_>) -> Given {
+pub fn deleted_pending(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     let request = Request::parse(args, true, context.now_ms).ok();
     let claims = request.and_then(|request| {
-        let until_ms = context.now_ms.checked_sub(request.claims_ms?)?;
+        let until_ms = context.now_ms.checked_sub(request.claim_idle_ms?)?;
         Some((request.reader?.group, until_ms, request))
     });
     let Some((name, until_ms, request)) = claims else {
-        return Given::new();
+        return IdsByKey::new();
     };
-    let gone = request.streams(args).filter_map(|(key, _)| {
+    let deleted = request.streams(args).filter_map(|(key, _)| {
         let stream = context.peek::<Stream>(key).ok()??;
         let group = stream.group(name)?;
         group
             .pending_since_ms()
-            .filter(|since| *since <= until_ms)?;
+            .filter(|delivered_ms| *delivered_ms <= until_ms)?;
         let pending = group.pending_from(StreamId::MIN);
-        let gone = pending.filter(|one| one.delivered_ms <= until_ms && !stream.contains(one.id));
-        let ids: Vec<StreamId> = gone.map(|one| one.id).collect();
+        let deleted =
+            pending.filter(|one| one.delivered_ms <= until_ms && !stream.contains(one.id));
+        let ids: Vec<StreamId> = deleted.map(|one| one.id).collect();
         (!ids.is_empty()).then(|| (key.to_vec(), ids))
     });
-    gone.collect()
+    deleted.collect()
 }
 
 /// Tells who has the entries of an `XREADGROUP`, `XCLAIM` or `XAUTOCLAIM`, and how far the group is.
-pub fn tell_given(
+pub fn propagate_delivery(
     spec: &Spec,
     context: &Context<'_>,
     args: Args<'_>,
-    given: &Given,
-    put: &mut Put<'_>,
+    delivered: &IdsByKey,
+    emit: &mut Emit<'_>,
 ) {
     let request = Request::parse(args, true, context.now_ms).ok();
-    let reader = request.and_then(|request| Some((request.reader?, request.claims_ms)));
-    let (name, consumer, keeps) = match (spec.name, reader) {
+    let reader = request.and_then(|request| Some((request.reader?, request.claim_idle_ms)));
+    let (name, consumer, tracks_pending) = match (spec.name, reader) {
         // What is claimed is pending even where what is new is not.
         ("xreadgroup", Some((reader, claims_ms))) => {
-            let keeps = reader.keeps || claims_ms.is_some();
-            (reader.group, reader.consumer, keeps)
+            let tracks_pending = reader.needs_ack || claims_ms.is_some();
+            (reader.group, reader.consumer, tracks_pending)
         }
         _ => (args.get(2), args.get(3), true),
     };
     for change in context.sink.changes() {
-        if change.event == Event::Besides(JOINED) {
+        if change.event == Event::Secondary(CONSUMER_CREATED) {
             let key = change.key.as_bytes();
-            put(&[b"XGROUP", b"CREATECONSUMER", &key, name, consumer]);
+            emit(&[b"XGROUP", b"CREATECONSUMER", &key, name, consumer]);
         }
     }
     let named = || {
         let ids = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
         ids.collect()
     };
-    let given: Vec<(&[u8], Vec<StreamId>)> = match spec.name {
+    let delivered: Vec<(&[u8], Vec<StreamId>)> = match spec.name {
         "xreadgroup" => {
-            let given = given.iter();
-            given.map(|(key, ids)| (&key[..], ids.clone())).collect()
+            let delivered = delivered.iter();
+            delivered
+                .map(|(key, ids)| (&key[..], ids.clone()))
+                .collect()
         }
         "xclaim" => vec![(args.get(1), named())],
         _ => {
-            let ids = given.iter().flat_map(|(_, ids)| ids).copied();
+            let ids = delivered.iter().flat_map(|(_, ids)| ids).copied();
             vec![(args.get(1), ids.collect())]
         }
     };
-    for (key, ids) in given {
-        let left = context.left_at(context.db as u8, key);
-        let stream = left.and_then(EntryRef::read::<Stream>);
+    for (key, ids) in delivered {
+        let entry = context.raw_entry(context.db as u8, key);
+        let stream = entry.and_then(EntryRef::read::<Stream>);
         if let Some((stream, group)) = stream.and_then(|one| Some((one, one.group(name)?))) {
             let ids = ids.into_iter().filter(|id| {
                 // One that was deleted while it was pending stays as it was.
-                keeps && (stream.contains(*id) || group.pending_at(*id).is_none())
+                tracks_pending && (stream.contains(*id) || group.pending_at(*id).is_none())
             });
-            tell_pending(key, name, group, ids, put);
+            propagate_pending(key, name, group, ids, emit);
         }
     }
 }
 
 /// Tells with whom entries are pending, which of them are not, and how far the group is.
-fn tell_pending(
+fn propagate_pending(
     key: &[u8],
     name: &[u8],
     group: &Group,
     ids: impl Iterator<Item = StreamId>,
-    put: &mut Put<'_>,
+    emit: &mut Emit<'_>,
 ) {
     let last = ids::text(group.last_id);
     let mut acknowledged = Vec::new();
@@ -275,11 +284,11 @@ fn tell_pending(
             acknowledged.push(ids::text(id));
             continue;
         };
-        let (since, times) = (
+        let (delivered_ms, deliveries) = (
             pending.delivered_ms.to_string(),
             pending.deliveries.to_string(),
         );
-        put(&[
+        emit(&[
             b"XCLAIM",
             key,
             name,
@@ -287,28 +296,28 @@ fn tell_pending(
             b"0",
             &ids::text(id),
             b"TIME",
-            since.as_bytes(),
+            delivered_ms.as_bytes(),
             b"RETRYCOUNT",
-            times.as_bytes(),
+            deliveries.as_bytes(),
             b"FORCE",
             b"JUSTID",
             b"LASTID",
             &last,
         ]);
     }
-    put_ids(&[b"XACK", key, name], &acknowledged, put);
+    emit_ids(&[b"XACK", key, name], &acknowledged, emit);
     match group.entries_read {
         Some(read) => {
             let read = read.to_string();
             let set = [&b"XGROUP"[..], b"SETID", key, name, &last];
-            put(&[&set[..], &[b"ENTRIESREAD", read.as_bytes()]].concat());
+            emit(&[&set[..], &[b"ENTRIESREAD", read.as_bytes()]].concat());
         }
-        None => put(&[b"XGROUP", b"SETID", key, name, &last]),
+        None => emit(&[b"XGROUP", b"SETID", key, name, &last]),
     }
 }
 
 /// Tells which entries of an `XACKDEL` or `XDELEX` are not there any more, and with which groups they are not pending.
-pub fn tell_released(spec: &Spec, stream: &Stream, args: Args<'_>, put: &mut Put<'_>) {
+pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) {
     let key = args.get(1);
     let first = if spec.name == "xackdel" { 3 } else { 2 };
     let word = (first..args.len()).find(|at| args.is(*at, "ids"));
@@ -316,21 +325,21 @@ pub fn tell_released(spec: &Spec, stream: &Stream, args: Args<'_>, put: &mut Put
     let count = args.at(at + 1).and_then(parse_int).unwrap_or(0);
     let ids = args.iter_from(at + 2).take(count as usize);
     let ids: Vec<StreamId> = ids.filter_map(|id| ids::parse(id, 0).ok()).collect();
-    let texts = |is_meant: &dyn Fn(StreamId) -> bool| -> Vec<Vec<u8>> {
-        let meant = ids.iter().copied().filter(|id| is_meant(*id));
-        meant.map(ids::text).collect()
+    let texts = |is_selected: &dyn Fn(StreamId) -> bool| -> Vec<Vec<u8>> {
+        let selected = ids.iter().copied().filter(|id| is_selected(*id));
+        selected.map(ids::text).collect()
     };
     for (name, group) in stream.groups() {
         let acknowledged = texts(&|id| group.pending_at(id).is_none());
-        put_ids(&[b"XACK", key, name], &acknowledged, put);
+        emit_ids(&[b"XACK", key, name], &acknowledged, emit);
     }
-    put_ids(&[b"XDEL", key], &texts(&|id| !stream.contains(id)), put);
+    emit_ids(&[b"XDEL", key], &texts(&|id| !stream.contains(id)), emit);
 }
 
 /// A command with ids at its end, if there are any.
-fn put_ids(first: &[&[u8]], ids: &[Vec<u8>], put: &mut Put<'_>) {
+fn emit_ids(first: &[&[u8]], ids: &[Vec<u8>], emit: &mut Emit<'_>) {
     if !ids.is_empty() {
         let ids = ids.iter().map(Vec::as_slice);
-        put(&first.iter().copied().chain(ids).collect::<Vec<_>>());
+        emit(&first.iter().copied().chain(ids).collect::<Vec<_>>());
     }
 }

@@ -3,7 +3,7 @@
 //! Where there is nothing, a request with `BLOCK` waits as `blocking.rs` says.
 
 use crate::catalog::version;
-use crate::command::blocking::Waits;
+use crate::command::blocking::BlockingSpec;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply};
@@ -13,21 +13,21 @@ use super::ids;
 use super::request::{Request, UNBALANCED, reply};
 
 /// Every reader may find something in a stream, since reading takes nothing away.
-pub(super) const WAITS: Waits = Waits {
+pub(super) const WAITS: BlockingSpec = BlockingSpec {
     timeout_ms: |args| Request::parse(args, false, 0).ok()?.timeout_ms,
     keys: usize::MAX,
     serves: |value, _| match value {
         Some(ValueRef::Stream(stream)) if !stream.is_empty() => usize::MAX,
         _ => 0,
     },
-    line: |_| Vec::new(),
-    marks: false,
-    again: Some(again),
+    queue: |_| Vec::new(),
+    writes_when_empty: false,
+    retry_args: Some(retry_args),
     group_reader: None,
 };
 
 /// The arguments with the ids that `$` and `+` mean now: whatever comes from here on is behind them.
-fn again(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
+fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_vec).collect();
     let request = Request::parse(args, false, context.now_ms);
     for (key, id_at) in request.iter().flat_map(|request| request.streams(args)) {
@@ -69,12 +69,12 @@ pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
             false => error,
         }
     })?;
-    let mut behind = Vec::with_capacity(request.keys);
+    let mut after_ids = Vec::with_capacity(request.keys);
     for (key, id_at) in request.streams(args) {
-        behind.push(id_of(context.read::<Stream>(key)?, args.get(id_at))?);
+        after_ids.push(id_of(context.read::<Stream>(key)?, args.get(id_at))?);
     }
     let mut found = Vec::new();
-    for ((key, _), id) in request.streams(args).zip(behind) {
+    for ((key, _), id) in request.streams(args).zip(after_ids) {
         let (Some(stream), Some(from)) = (context.read::<Stream>(key)?, id.next()) else {
             continue;
         };

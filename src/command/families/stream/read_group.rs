@@ -3,34 +3,34 @@
 //! Where there is nothing new, a request with `BLOCK` waits as `blocking.rs` says. Those of one group
 //! wait in one line: each entry goes to one of them.
 
-use crate::command::blocking::{GroupReader, Waits};
+use crate::command::blocking::{BlockingSpec, GroupReader};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::resp::{Args, Error, Reply};
 use crate::value::{Claim, Group, Pending, Stream, StreamId, StreamRules, ValueRef};
 
 use super::request::{Reader, Request, reply};
-use super::{JOINED, ids, rules};
+use super::{CONSUMER_CREATED, ids, rules};
 
 /// Requests of a group that are run at once where there is much for it: the next ones follow when these are
 /// through.
 const SERVED_MAX: usize = 16;
 
 /// What a consumer is given of a stream.
-enum Given {
+enum Delivered {
     /// What nobody had before: the ids of the first and the last entry.
     New(StreamId, StreamId),
     /// What is pending with it already.
-    Again(Vec<StreamId>),
+    History(Vec<StreamId>),
     /// What was pending with anybody for long, as it was, and what is new behind that.
     Claimed(Vec<Pending>, Option<(StreamId, StreamId)>),
 }
 
-pub(super) const WAITS: Waits = Waits {
+pub(super) const WAITS: BlockingSpec = BlockingSpec {
     timeout_ms: |args| Request::parse(args, true, 0).ok()?.timeout_ms,
     keys: usize::MAX,
-    serves: |value, line| match value {
-        Some(ValueRef::Stream(stream)) => match stream.group(line.get(1..).unwrap_or_default()) {
+    serves: |value, queue| match value {
+        Some(ValueRef::Stream(stream)) => match stream.group(queue.get(1..).unwrap_or_default()) {
             Some(group) => group.last_id.next().map_or(0, |next| {
                 let new = stream.range(next, StreamId::MAX);
                 new.take(SERVED_MAX).count()
@@ -40,25 +40,25 @@ pub(super) const WAITS: Waits = Waits {
         // They hear that their stream is gone.
         _ => usize::MAX,
     },
-    line: |args| {
+    queue: |args| {
         let request = Request::parse(args, true, 0).ok();
         let reader = request.and_then(|request| request.reader);
         // `XREAD` has no name for its line, and a group may have an empty one.
         [&b">"[..], reader.map_or(&[], |reader| reader.group)].concat()
     },
-    marks: true,
-    again: None,
+    writes_when_empty: true,
+    retry_args: None,
     group_reader: Some(GroupReader {
-        error: |value, key, line| group_of(value, key, line).err(),
-        ripens,
-        min_idle_ms: |args| Request::parse(args, true, 0).ok()?.claims_ms,
-        pending_since_ms: |value, line| group_of(value, b"", line).ok()?.pending_since_ms(),
+        error: |value, key, queue| group_of(value, key, queue).err(),
+        retry_at_ms: claim_due_ms,
+        min_idle_ms: |args| Request::parse(args, true, 0).ok()?.claim_idle_ms,
+        pending_since_ms: |value, queue| group_of(value, b"", queue).ok()?.pending_since_ms(),
     }),
 };
 
 /// The group that a line waits for, or the error of a request that finds this value.
-fn group_of<'v>(value: Option<ValueRef<'v>>, key: &[u8], line: &[u8]) -> Result<&'v Group, Error> {
-    let name = line.get(1..).unwrap_or_default();
+fn group_of<'v>(value: Option<ValueRef<'v>>, key: &[u8], queue: &[u8]) -> Result<&'v Group, Error> {
+    let name = queue.get(1..).unwrap_or_default();
     match value {
         Some(ValueRef::Stream(stream)) => stream.group(name).ok_or_else(|| no_group(key, name)),
         Some(_) => Err(Error::WRONG_TYPE),
@@ -74,7 +74,7 @@ fn no_group(key: &[u8], group: &[u8]) -> Error {
 }
 
 /// The error for the id `$` or `+`.
-fn meaningless(id: &[u8]) -> Error {
+fn meaningless_id_error(id: &[u8]) -> Error {
     let id = id.escape_ascii();
     Error::new(format!(
         "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of \
@@ -84,9 +84,9 @@ fn meaningless(id: &[u8]) -> Error {
 }
 
 /// When the first entry is pending for as long as `CLAIM` says.
-fn ripens(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
+fn claim_due_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
     let request = Request::parse(args, true, context.now_ms).ok()?;
-    let (reader, idle_ms) = (request.reader?, request.claims_ms?);
+    let (reader, idle_ms) = (request.reader?, request.claim_idle_ms?);
     let since = request.streams(args).filter_map(|(key, id_at)| {
         let stream = context.peek::<Stream>(key).ok()??;
         let group = stream.group(reader.group)?;
@@ -99,7 +99,7 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     let request = Request::parse(args, true, context.now_ms)?;
     let reader = request.reader.ok_or(Error::SYNTAX)?;
     // What is refused is refused before anything changes. No id: what is new to the group.
-    let mut behind = Vec::with_capacity(request.keys);
+    let mut after = Vec::with_capacity(request.keys);
     for (key, id_at) in request.streams(args) {
         let stream = context.read::<Stream>(key)?;
         if stream
@@ -108,28 +108,28 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         {
             return Err(no_group(key, reader.group));
         }
-        behind.push(match args.get(id_at) {
+        after.push(match args.get(id_at) {
             b">" => None,
-            id @ b"$" => return Err(meaningless(id)),
-            id @ b"+" if rules(context) == StreamRules::V2 => return Err(meaningless(id)),
+            id @ b"$" => return Err(meaningless_id_error(id)),
+            id @ b"+" if rules(context) == StreamRules::V2 => return Err(meaningless_id_error(id)),
             id => Some(ids::parse(id, 0)?),
         });
     }
-    let mut given = Vec::new();
-    for ((key, _), behind) in request.streams(args).zip(behind) {
-        let entries = give(context, key, &request, behind)?;
-        given.extend(entries.map(|entries| (key, entries)));
+    let mut delivered = Vec::new();
+    for ((key, _), after) in request.streams(args).zip(after) {
+        let entries = deliver(context, key, &request, after)?;
+        delivered.extend(entries.map(|entries| (key, entries)));
     }
     let context = &*context;
-    let mut found = Vec::with_capacity(given.len());
-    for (key, given) in given {
+    let mut found = Vec::with_capacity(delivered.len());
+    for (key, delivered) in delivered {
         let Some(stream) = context.read::<Stream>(key)? else {
             continue;
         };
-        let entries = match given {
-            Given::New(first, last) => stream.range(first, last).map(ids::entry).collect(),
-            Given::Again(ids) => ids.into_iter().map(|id| entry(stream, id)).collect(),
-            Given::Claimed(pending, new) => claimed(stream, pending, new, context.now_ms),
+        let entries = match delivered {
+            Delivered::New(first, last) => stream.range(first, last).map(ids::entry).collect(),
+            Delivered::History(ids) => ids.into_iter().map(|id| entry(stream, id)).collect(),
+            Delivered::Claimed(pending, new) => claimed(stream, pending, new, context.now_ms),
         };
         found.push((key.to_vec(), Reply::Array(entries)));
     }
@@ -137,23 +137,31 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
 }
 
 /// Gives a consumer what stands behind an id and is pending with it, or what is new. `None`: nothing is.
-fn give(
+fn deliver(
     context: &mut Context<'_>,
     key: &[u8],
     request: &Request<'_>,
-    behind: Option<StreamId>,
-) -> Result<Option<Given>, Error> {
+    after: Option<StreamId>,
+) -> Result<Option<Delivered>, Error> {
     let reader = request.reader.ok_or(Error::SYNTAX)?;
     let (now_ms, name, count) = (context.now_ms, reader.group, request.count);
     let rules = rules(context);
     let Some(mut stream) = context.change::<Stream>(key)? else {
         return Ok(None);
     };
-    let has_joined = stream.change_group(name, |group| group.see(reader.consumer, now_ms));
-    let given = match (behind, request.claims_ms) {
+    let is_new_consumer =
+        stream.change_group(name, |group| group.touch_consumer(reader.consumer, now_ms));
+    let delivered = match (after, request.claim_idle_ms) {
         (None, None) => stream
-            .deliver(name, reader.consumer, count, reader.keeps, now_ms, rules)
-            .map(|(first, last)| Given::New(first, last)),
+            .deliver(
+                name,
+                reader.consumer,
+                count,
+                reader.needs_ack,
+                now_ms,
+                rules,
+            )
+            .map(|(first, last)| Delivered::New(first, last)),
         (None, Some(idle_ms_min)) => {
             let claim = Claim {
                 group: name,
@@ -162,45 +170,54 @@ fn give(
                 idle_ms_min,
                 delivered_ms: now_ms,
                 deliveries: None,
-                counts: true,
-                forces: false,
+                counts_delivery: true,
+                force: false,
                 rules,
             };
             let claimed = stream.claim_oldest(&claim, count);
             let count = count - claimed.len();
-            let new = stream.deliver(name, reader.consumer, count, reader.keeps, now_ms, rules);
-            let is_nothing = claimed.is_empty() && new.is_none();
-            (!is_nothing).then_some(Given::Claimed(claimed, new))
+            let new = stream.deliver(
+                name,
+                reader.consumer,
+                count,
+                reader.needs_ack,
+                now_ms,
+                rules,
+            );
+            let is_empty = claimed.is_empty() && new.is_none();
+            (!is_empty).then_some(Delivered::Claimed(claimed, new))
         }
-        (Some(behind), _) => {
-            let ids = pending_behind(&stream, reader, behind, count);
+        (Some(after), _) => {
+            let ids = pending_after(&stream, reader, after, count);
             // What was deleted since is not delivered again.
-            let there = ids.iter().copied().filter(|id| stream.contains(*id));
-            let there: Vec<StreamId> = there.collect();
+            let existing = ids.iter().copied().filter(|id| stream.contains(*id));
+            let existing: Vec<StreamId> = existing.collect();
             stream.change_group(name, |group| {
-                there
+                existing
                     .into_iter()
-                    .for_each(|id| group.repeat(id, now_ms, rules));
+                    .for_each(|id| group.redeliver(id, now_ms, rules));
             });
-            Some(Given::Again(ids))
+            Some(Delivered::History(ids))
         }
     };
     drop(stream);
-    if has_joined == Some(true) {
-        context.gate().note_besides(key, JOINED);
+    if is_new_consumer == Some(true) {
+        context
+            .write_handle()
+            .record_secondary(key, CONSUMER_CREATED);
     }
-    Ok(given)
+    Ok(delivered)
 }
 
-fn pending_behind(
+fn pending_after(
     stream: &Stream,
     reader: Reader<'_>,
-    behind: StreamId,
+    after: StreamId,
     count: usize,
 ) -> Vec<StreamId> {
     let pending = || {
         let group = stream.group(reader.group)?;
-        let pending = group.pending_with(group.consumer(reader.consumer)?, behind.next()?);
+        let pending = group.pending_of(group.consumer(reader.consumer)?, after.next()?);
         Some(pending.take(count).map(|pending| pending.id).collect())
     };
     pending().unwrap_or_default()
@@ -221,17 +238,17 @@ fn claimed(
     let new = new.into_iter();
     let new = new.flat_map(|(first, last)| stream.range(first, last));
     let all = before.chain(new.map(|entry| (entry, 0, 0)));
-    let shown = all.map(|(entry, idle_ms, deliveries)| {
+    let replies = all.map(|(entry, idle_ms, deliveries)| {
         let mut parts = ids::entry_parts(entry).to_vec();
         parts.extend([Reply::Int(idle_ms), Reply::Int(deliveries)]);
         Reply::Array(parts)
     });
-    shown.collect()
+    replies.collect()
 }
 
 /// An entry as replies have it that was pending: of one that was deleted only the id is left.
 fn entry(stream: &Stream, id: StreamId) -> Reply<'_> {
-    let gone = || Reply::Array(vec![ids::reply(id), Reply::NullArray]);
+    let deleted = || Reply::Array(vec![ids::reply(id), Reply::NullArray]);
     let found = stream.range(id, id).next();
-    found.map_or_else(gone, ids::entry)
+    found.map_or_else(deleted, ids::entry)
 }

@@ -1,6 +1,6 @@
 //! Arguments and replies of `XREAD` and `XREADGROUP`.
 
-use crate::command::blocking::of_ms;
+use crate::command::blocking::check_timeout_ms;
 use crate::command::families::argument::integer;
 use crate::resp::{Args, Error, Reply, parse_int};
 
@@ -14,7 +14,7 @@ pub(super) struct Request<'a> {
     /// Who reads for which group.
     pub reader: Option<Reader<'a>>,
     /// What is pending for so long is read as well, whoever has it.
-    pub claims_ms: Option<u64>,
+    pub claim_idle_ms: Option<u64>,
     /// Where the keys begin, and how many there are; as many ids stand behind them.
     keys_at: usize,
     pub keys: usize,
@@ -25,7 +25,7 @@ pub(super) struct Reader<'a> {
     pub group: &'a [u8],
     pub consumer: &'a [u8],
     /// Whether what is read stays pending until it is acknowledged.
-    pub keeps: bool,
+    pub needs_ack: bool,
 }
 
 /// What the two commands say of themselves where the streams and ids do not go together.
@@ -40,11 +40,11 @@ impl<'a> Request<'a> {
             count: usize::MAX,
             timeout_ms: None,
             reader: None,
-            claims_ms: None,
+            claim_idle_ms: None,
             keys_at: 0,
             keys: 0,
         };
-        let (mut keeps, mut at) = (true, 1);
+        let (mut needs_ack, mut at) = (true, 1);
         while let Some(value) = args.at(at + 1) {
             if args.is(at, "streams") {
                 let words = args.len() - at - 1;
@@ -52,7 +52,10 @@ impl<'a> Request<'a> {
                     return Err(Error::fixed(UNBALANCED[usize::from(for_group)]));
                 }
                 (request.keys_at, request.keys) = (at + 1, words / 2);
-                let reader = request.reader.map(|reader| Reader { keeps, ..reader });
+                let reader = request.reader.map(|reader| Reader {
+                    needs_ack,
+                    ..reader
+                });
                 if for_group && reader.is_none() {
                     return Err(Error::fixed("ERR Missing GROUP option for XREADGROUP"));
                 }
@@ -60,18 +63,18 @@ impl<'a> Request<'a> {
             }
             if args.is(at, "count") {
                 // As in Redis 0 and below mean all.
-                let most = usize::try_from(integer(value)?);
-                request.count = most.ok().filter(|most| *most > 0).unwrap_or(usize::MAX);
+                let limit = usize::try_from(integer(value)?);
+                request.count = limit.ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
             } else if args.is(at, "block") {
                 let ms = parse_int(value).ok_or(Error::fixed(
                     "ERR timeout is not an integer or out of range",
                 ))?;
-                request.timeout_ms = Some(of_ms(ms, now_ms)?);
+                request.timeout_ms = Some(check_timeout_ms(ms, now_ms)?);
             } else if args.is(at, "claim") {
                 if !for_group {
                     return Err(only_for_groups("CLAIM"));
                 }
-                request.claims_ms = Some(idle_ms(value)?);
+                request.claim_idle_ms = Some(idle_ms(value)?);
             } else if let Some(consumer) = args.at(at + 2).filter(|_| args.is(at, "group")) {
                 if !for_group {
                     return Err(only_for_groups("GROUP"));
@@ -79,11 +82,11 @@ impl<'a> Request<'a> {
                 request.reader = Some(Reader {
                     group: value,
                     consumer,
-                    keeps,
+                    needs_ack,
                 });
                 at += 1;
             } else if for_group && args.is(at, "noack") {
-                keeps = false;
+                needs_ack = false;
                 at -= 1;
             } else {
                 break;

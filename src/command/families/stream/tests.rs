@@ -77,7 +77,7 @@ fn version_1_keeps_its_replies() {
 }
 
 #[test]
-fn version_1_restores_as_before() {
+fn restore_at_version_1_drops_version_2_state() {
     let (mut new, mut old) = (Scene::new(), Scene::at_version(version::FIRST));
     run(&mut new, READ_TWO);
     run(&mut new, "XGROUP SETID s g 5");
@@ -146,16 +146,16 @@ fn digests_of_a_large_stream_cover_its_producers() {
         let mut scene = Scene::new();
         run(&mut scene, "XADD s * a 1; XCFGSET s IDMP-MAXSIZE 10000");
         for number in 0..5000 {
-            let mark = if number == odd { "b" } else { "a" };
+            let prefix = if number == odd { "b" } else { "a" };
             run(
                 &mut scene,
-                &format!("XIDMPRECORD s p {mark}{number} 1700000000000"),
+                &format!("XIDMPRECORD s p {prefix}{number} 1700000000000"),
             );
         }
         let value = Value::read_image(&mut ImageReader::new(&image(&scene, "s"))).unwrap();
-        let sample = |turn| {
+        let sample = |round| {
             let mut out = Vec::new();
-            value.write_sample(turn, &mut out);
+            value.write_sample(round, &mut out);
             out
         };
         (0..100).map(sample).collect::<Vec<_>>()
@@ -185,17 +185,17 @@ fn a_new_stream_takes_its_window_from_the_settings() {
 }
 
 #[test]
-fn a_duplicate_is_no_event_and_is_not_propagated() {
+fn a_duplicate_xadd_emits_no_event_and_is_not_propagated() {
     let mut scene = Scene::new();
     run(&mut scene, "XADD s IDMP p i * a 1");
-    let (_, sent) = scene.passed.mutation_at(0).last().unwrap();
+    let (_, sent) = scene.propagated.mutation_at(0).last().unwrap();
     assert!(!String::from_utf8_lossy(sent).contains("IDMP"));
     run(&mut scene, "XADD s IDMP p i * a 1");
-    assert!(scene.changes.is_empty() && scene.passed.mutation_at(0).next().is_none());
+    assert!(scene.changes.is_empty() && scene.propagated.mutation_at(0).next().is_none());
 }
 
 #[test]
-fn a_source_decides_what_is_a_duplicate() {
+fn xadd_from_a_source_keeps_its_deduplication_decision() {
     let mut scene = Scene::new();
     // At time 0 a scene runs commands as those of a source.
     scene.now_ms = 0;

@@ -48,9 +48,9 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         if (length as i64) < options.match_length_min {
             return None;
         }
-        let place =
+        let span =
             |[first, last]: [usize; 2]| Reply::Array(vec![Reply::count(first), Reply::count(last)]);
-        let mut parts = vec![place(in_a), place(in_b)];
+        let mut parts = vec![span(in_a), span(in_b)];
         if options.with_match_lengths {
             parts.push(Reply::count(length));
         }

@@ -11,7 +11,7 @@ use super::condition::Comparison;
 
 /// Which command's options are parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum SetCommand {
     Set,
     /// `SET` at cluster version 1: its one comparison is `IFEQ`, once, and without `NX` or `XX`.
     SetV1,
@@ -35,14 +35,18 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     /// Reads the options from argument `first` on. Those that contradict one another, or that the
     /// command does not know, are a syntax error.
-    fn parse(args: Args<'a>, first: usize, form: Form) -> Result<Options<'a>, Error> {
-        let (writes, is_set) = (form != Form::GetEx, matches!(form, Form::Set | Form::SetV1));
+    fn parse(args: Args<'a>, first: usize, variant: SetCommand) -> Result<Options<'a>, Error> {
+        let (writes, is_set) = (
+            variant != SetCommand::GetEx,
+            matches!(variant, SetCommand::Set | SetCommand::SetV1),
+        );
         let mut options = Options::default();
         let mut at = first;
         while at < args.len() {
             let unit = Unit::of_option(args.get(at));
             // Redis takes NX or XX after a comparison, and replicates the command in that form.
-            let takes_presence = writes && (form != Form::SetV1 || options.comparison.is_none());
+            let takes_presence =
+                writes && (variant != SetCommand::SetV1 || options.comparison.is_none());
             if takes_presence && args.is(at, "nx") && !options.only_present {
                 options.only_absent = true;
             } else if takes_presence && args.is(at, "xx") && !options.only_absent {
@@ -62,7 +66,7 @@ impl<'a> Options<'a> {
                 at += 1;
             } else if let Some(comparison) = Comparison::of_option(args.get(at))
                 && let Some(operand) = args.at(at + 1)
-                && options.takes(comparison, form)
+                && options.accepts(comparison, variant)
             {
                 options.comparison = Some((comparison, operand));
                 at += 1;
@@ -75,12 +79,12 @@ impl<'a> Options<'a> {
     }
 
     /// Whether `comparison` may follow the options so far.
-    fn takes(&self, comparison: Comparison, form: Form) -> bool {
+    fn accepts(&self, comparison: Comparison, variant: SetCommand) -> bool {
         let before = self.comparison.map(|(before, _)| before);
-        let is_known = match form {
-            Form::Set => before.is_none_or(|before| before == comparison),
-            Form::SetV1 => before.is_none() && comparison == Comparison::Equal,
-            Form::GetEx | Form::MSetEx => false,
+        let is_known = match variant {
+            SetCommand::Set => before.is_none_or(|before| before == comparison),
+            SetCommand::SetV1 => before.is_none() && comparison == Comparison::Equal,
+            SetCommand::GetEx | SetCommand::MSetEx => false,
         };
         is_known && !self.only_absent && !self.only_present
     }
@@ -103,8 +107,8 @@ impl<'a> Options<'a> {
 /// Whether the request is a `SET` or `MSETEX` with `KEEPTTL`.
 pub fn keeps_ttl(spec: &Spec, args: Args<'_>) -> bool {
     let options = match spec.name {
-        "set" => Options::parse(args, 3, Form::Set),
-        "msetex" => pairs_end(args).and_then(|end| Options::parse(args, end, Form::MSetEx)),
+        "set" => Options::parse(args, 3, SetCommand::Set),
+        "msetex" => pairs_end(args).and_then(|end| Options::parse(args, end, SetCommand::MSetEx)),
         _ => return false,
     };
     options.is_ok_and(|options| options.keep_ttl)
@@ -112,20 +116,20 @@ pub fn keeps_ttl(spec: &Spec, args: Args<'_>) -> bool {
 
 /// Whether a `SET` request compares the current value.
 pub(in crate::command) fn compares(args: Args<'_>) -> bool {
-    Options::parse(args, 3, Form::Set).is_ok_and(|options| options.comparison.is_some())
+    Options::parse(args, 3, SetCommand::Set).is_ok_and(|options| options.comparison.is_some())
 }
 
 pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     if args.len() == 3 {
-        context.gate().set_string(args.get(1), args.get(2));
+        context.write_handle().set_string(args.get(1), args.get(2));
         return Ok(Reply::Ok);
     }
     let key = args.get(1);
-    let form = match context.since(version::SECOND) {
-        true => Form::Set,
-        false => Form::SetV1,
+    let variant = match context.since(version::SECOND) {
+        true => SetCommand::Set,
+        false => SetCommand::SetV1,
     };
-    let options = Options::parse(args, 3, form)?;
+    let options = Options::parse(args, 3, variant)?;
     if context.is_legacy && options.comparison.is_some() {
         return Err(Error::SYNTAX);
     }
@@ -210,7 +214,7 @@ pub(super) fn getdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 
 pub(super) fn getex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
-    let options = Options::parse(args, 2, Form::GetEx)?;
+    let options = Options::parse(args, 2, SetCommand::GetEx)?;
     let Some(text) = context.read_string(key)? else {
         return Ok(Reply::Null);
     };
@@ -249,7 +253,7 @@ pub(super) fn msetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 /// `MSETEX numkeys key value .. [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: all keys or none.
 pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let end = pairs_end(args)?;
-    let options = Options::parse(args, end, Form::MSetEx)?;
+    let options = Options::parse(args, end, SetCommand::MSetEx)?;
     let mut expires_at_ms = options.expires_at_ms(context.now_ms, "msetex")?;
     let keys_at = || (2..end).step_by(2);
     if !keys_at().all(|at| options.allows(context.peek_entry(args.get(at)).is_some())) {
@@ -285,6 +289,8 @@ fn check_pairs(args: Args<'_>, command: &str) -> Result<(), Error> {
 fn set_all(context: &mut Context<'_>, args: Args<'_>) {
     for at in (1..args.len()).step_by(2) {
         context.prefetch(args, at / 2, 2);
-        context.gate().set_string(args.get(at), args.get(at + 1));
+        context
+            .write_handle()
+            .set_string(args.get(at), args.get(at + 1));
     }
 }

@@ -41,11 +41,14 @@ fn byte_range(first: i64, last: i64, length: usize) -> Range<usize> {
     if first < 0 && last < 0 && first > last {
         return 0..0;
     }
-    let place = |index: i64| match index {
+    let absolute = |index: i64| match index {
         ..0 => length.saturating_sub(index.unsigned_abs() as usize),
         _ => index as usize,
     };
-    let (start, end) = (place(first), place(last).saturating_add(1).min(length));
+    let (start, end) = (
+        absolute(first),
+        absolute(last).saturating_add(1).min(length),
+    );
     if start < end { start..end } else { 0..0 }
 }
 

@@ -52,15 +52,15 @@ impl Aggregate {
     fn join(self, a: f64, b: f64) -> f64 {
         match self {
             // The infinities cancel out.
-            Aggregate::Sum | Aggregate::Count => number(a + b),
-            Aggregate::Min => number(a.min(b)),
-            Aggregate::Max => number(a.max(b)),
+            Aggregate::Sum | Aggregate::Count => normalize(a + b),
+            Aggregate::Min => normalize(a.min(b)),
+            Aggregate::Max => normalize(a.max(b)),
         }
     }
 }
 
 /// A product or sum as a score: neither NaN nor minus zero.
-fn number(score: f64) -> f64 {
+fn normalize(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
@@ -123,8 +123,8 @@ struct Request<'c> {
 
 /// What a command's form allows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
-    Answer,
+enum OutputKind {
+    Members,
     Store,
     Cardinality,
 }
@@ -135,7 +135,7 @@ impl<'c> Request<'c> {
         context: &'c Context<'_>,
         args: Args<'_>,
         operation: Operation,
-        form: Form,
+        output: OutputKind,
         name: &str,
     ) -> Result<Self, Error> {
         let count = integer(args.get(0))?;
@@ -159,22 +159,22 @@ impl<'c> Request<'c> {
             with_scores: false,
             limit: 0,
         };
-        let combines = operation != Operation::Difference && form != Form::Cardinality;
+        let combines = operation != Operation::Difference && output != OutputKind::Cardinality;
         let mut at = 1 + count;
         while at < args.len() {
-            let behind = args.len() - at - 1;
-            if combines && behind >= count && args.is(at, "weights") {
+            let remaining = args.len() - at - 1;
+            if combines && remaining >= count && args.is(at, "weights") {
                 for (source, weight) in request.sources.iter_mut().zip(args.iter_from(at + 1)) {
                     let text = "ERR weight value is not a float";
                     source.1 = parse_double(weight).ok_or(Error::fixed(text))?;
                 }
                 at += count;
-            } else if combines && behind >= 1 && args.is(at, "aggregate") {
+            } else if combines && remaining >= 1 && args.is(at, "aggregate") {
                 request.aggregate = Aggregate::parse(context, args.get(at + 1))?;
                 at += 1;
-            } else if form == Form::Answer && args.is(at, "withscores") {
+            } else if output == OutputKind::Members && args.is(at, "withscores") {
                 request.with_scores = true;
-            } else if form == Form::Cardinality && behind >= 1 && args.is(at, "limit") {
+            } else if output == OutputKind::Cardinality && remaining >= 1 && args.is(at, "limit") {
                 request.limit = at_least(0, args.get(at + 1), "ERR LIMIT can't be negative")?;
                 at += 1;
             } else {
@@ -202,7 +202,7 @@ impl<'c> Request<'c> {
         let mut scores: HashMap<Cow<'c, [u8]>, f64> = HashMap::new();
         for (source, weight) in &self.sources {
             for (member, score) in source.iter() {
-                let score = number(self.aggregate.weighted(*weight, score));
+                let score = normalize(self.aggregate.weighted(*weight, score));
                 scores
                     .entry(member)
                     .and_modify(|before| *before = self.aggregate.join(*before, score))
@@ -215,7 +215,7 @@ impl<'c> Request<'c> {
     fn intersection(&self) -> impl Iterator<Item = Scored<'c>> {
         let (first, weight) = self.sources[0];
         first.iter().filter_map(move |(member, score)| {
-            let mut joined = number(self.aggregate.weighted(weight, score));
+            let mut joined = normalize(self.aggregate.weighted(weight, score));
             for (source, weight) in &self.sources[1..] {
                 // Not made a number first: an undefined product makes the sum 0, as in Redis.
                 let score = self.aggregate.weighted(*weight, source.score(&member)?);
@@ -242,25 +242,25 @@ impl<'c> Request<'c> {
 }
 
 pub(super) fn zunion<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Operation::Union, "zunion")
+    compute(context, args, Operation::Union, "zunion")
 }
 
 pub(super) fn zinter<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Operation::Intersection, "zinter")
+    compute(context, args, Operation::Intersection, "zinter")
 }
 
 pub(super) fn zdiff<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, Operation::Difference, "zdiff")
+    compute(context, args, Operation::Difference, "zdiff")
 }
 
-fn answer<'k>(
+fn compute<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
     operation: Operation,
     name: &str,
 ) -> Outcome<'k> {
     let resp3 = context.resp3;
-    let request = Request::parse(context, args.skip(1), operation, Form::Answer, name)?;
+    let request = Request::parse(context, args.skip(1), operation, OutputKind::Members, name)?;
     let members = request.in_order(operation);
     let mut pairs = Pairs::new(request.with_scores, resp3, members.len());
     for (member, score) in members {
@@ -287,7 +287,7 @@ fn store<'k>(
     operation: Operation,
     name: &str,
 ) -> Outcome<'k> {
-    let request = Request::parse(context, args.skip(2), operation, Form::Store, name)?;
+    let request = Request::parse(context, args.skip(2), operation, OutputKind::Store, name)?;
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     // In order, because the order of insertion is kept and a union comes out in any.
@@ -302,7 +302,13 @@ fn store<'k>(
 pub(super) fn zintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let operation = Operation::Intersection;
     let args = args.skip(1);
-    let request = Request::parse(context, args, operation, Form::Cardinality, "zintercard")?;
+    let request = Request::parse(
+        context,
+        args,
+        operation,
+        OutputKind::Cardinality,
+        "zintercard",
+    )?;
     let limit = match request.limit {
         0 => usize::MAX,
         limit => limit,

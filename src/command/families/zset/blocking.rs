@@ -1,7 +1,7 @@
 //! Commands that wait for a member where there is none. What waits is said in `blocking.rs`:
 //! the handlers do what can be done now.
 
-use crate::command::blocking::{Waits, seconds};
+use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Reply};
@@ -10,22 +10,22 @@ use crate::value::ValueRef;
 use super::pop::{self, End};
 
 /// The timeout is the last argument.
-pub(super) const TIMEOUT_LAST: Waits = Waits {
-    timeout_ms: |args| seconds(args.get(args.len() - 1), 0).ok(),
+pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
+    timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     keys: usize::MAX,
     serves: |value, _| match value {
         Some(ValueRef::SortedSet(set)) => set.len(),
         _ => 0,
     },
-    line: |_| Vec::new(),
-    marks: false,
-    again: None,
+    queue: |_| Vec::new(),
+    writes_when_empty: false,
+    retry_args: None,
     group_reader: None,
 };
 
 /// The timeout is the first argument.
-pub(super) const TIMEOUT_FIRST: Waits = Waits {
-    timeout_ms: |args| seconds(args.get(1), 0).ok(),
+pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
+    timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
     ..TIMEOUT_LAST
 };
 
@@ -35,9 +35,9 @@ pub(super) const BZPOPMAX: Handler = |context, args| pop(context, args, End::Max
 /// One member of the first sorted set that is there.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
     let last = args.len() - 1;
-    seconds(args.get(last), context.now_ms)?;
+    parse_timeout_s(args.get(last), context.now_ms)?;
     for key in args.iter_from(1).take(last - 1) {
-        let taken = pop::take(context, key, end, 1)?;
+        let taken = pop::pop_many(context, key, end, 1)?;
         if let Some((member, score)) = taken.into_iter().flatten().next() {
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),
@@ -50,6 +50,6 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
 }
 
 pub(super) fn bzmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    seconds(args.get(1), context.now_ms)?;
+    parse_timeout_s(args.get(1), context.now_ms)?;
     pop::zmpop(context, args.skip(1))
 }

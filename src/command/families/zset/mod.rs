@@ -19,7 +19,7 @@ const KEYS_AND_TIMEOUT: Keys = Keys::from_first(-2, 1);
 const BLOCKING: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
 /// What takes as many as it is told.
-const POP: Flags = Flags::WRITE_FAST.or(Flags::BY_NUMBER);
+const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// A command on the key at 1; the fields that differ are given.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {

@@ -22,7 +22,7 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
     }
     let limit = args.at(2).map(count).transpose()?;
     let nested = context.resp3 && limit.is_some();
-    let taken = take(context, args.get(1), end, limit.unwrap_or(1))?;
+    let taken = pop_many(context, args.get(1), end, limit.unwrap_or(1))?;
     let mut replies = Vec::with_capacity(2);
     for (member, score) in taken.into_iter().flatten() {
         let pair = [owned(&member), Reply::Double(score)];
@@ -52,7 +52,7 @@ pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         _ => return Err(Error::SYNTAX),
     };
     for key in keys {
-        if let Some(taken) = take(context, key, end, limit)? {
+        if let Some(taken) = pop_many(context, key, end, limit)? {
             let pairs = taken
                 .iter()
                 .map(|(member, score)| Reply::Array(vec![owned(member), Reply::Double(*score)]));
@@ -71,7 +71,7 @@ pub(super) fn owned(member: &Text) -> Reply<'static> {
 }
 
 /// Takes up to `limit` members out; `None` when there is no set.
-pub(super) fn take(
+pub(super) fn pop_many(
     context: &mut Context<'_>,
     key: &[u8],
     end: End,

@@ -23,7 +23,7 @@ struct Query<'a> {
 
 /// What a command's name says already, so that its options may not.
 #[derive(Clone, Copy, Default)]
-struct Fixed {
+struct ImpliedOptions {
     by: Option<By>,
     reverse: Option<bool>,
     /// Whether the range is stored, so that there is no `WITHSCORES`.
@@ -32,7 +32,7 @@ struct Fixed {
 
 impl<'a> Query<'a> {
     /// `args`: key, bounds, options.
-    fn parse(args: Args<'a>, fixed: Fixed) -> Result<Self, Error> {
+    fn parse(args: Args<'a>, fixed: ImpliedOptions) -> Result<Self, Error> {
         let (mut by, mut reverse) = (fixed.by, fixed.reverse);
         let (mut limit, mut with_scores) = (None, false);
         let mut at = 3;
@@ -106,34 +106,40 @@ impl<'a> Query<'a> {
     }
 }
 
-pub(super) const ZRANGE: Handler = |context, args| answer(context, args, Fixed::default());
-pub(super) const ZREVRANGE: Handler = |context, args| answer(context, args, fixed(By::Rank, true));
+pub(super) const ZRANGE: Handler =
+    |context, args| read_range(context, args, ImpliedOptions::default());
+pub(super) const ZREVRANGE: Handler =
+    |context, args| read_range(context, args, fixed(By::Rank, true));
 
 pub(super) fn zrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, fixed(By::Score, false))
+    read_range(context, args, fixed(By::Score, false))
 }
 
 pub(super) fn zrevrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, fixed(By::Score, true))
+    read_range(context, args, fixed(By::Score, true))
 }
 
 pub(super) fn zrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, fixed(By::Lex, false))
+    read_range(context, args, fixed(By::Lex, false))
 }
 
 pub(super) fn zrevrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    answer(context, args, fixed(By::Lex, true))
+    read_range(context, args, fixed(By::Lex, true))
 }
 
-fn fixed(by: By, reverse: bool) -> Fixed {
-    Fixed {
+fn fixed(by: By, reverse: bool) -> ImpliedOptions {
+    ImpliedOptions {
         by: Some(by),
         reverse: Some(reverse),
         store: false,
     }
 }
 
-fn answer<'k>(context: &'k mut Context<'_>, args: Args<'_>, fixed: Fixed) -> Outcome<'k> {
+fn read_range<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+    fixed: ImpliedOptions,
+) -> Outcome<'k> {
     let query = Query::parse(args.skip(1), fixed)?;
     let resp3 = context.resp3;
     let Some(set) = context.read::<SortedSet>(query.key)? else {
@@ -153,9 +159,9 @@ fn answer<'k>(context: &'k mut Context<'_>, args: Args<'_>, fixed: Fixed) -> Out
 }
 
 pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let fixed = Fixed {
+    let fixed = ImpliedOptions {
         store: true,
-        ..Fixed::default()
+        ..ImpliedOptions::default()
     };
     let query = Query::parse(args.skip(2), fixed)?;
     let limits = context.catalog.encodings();

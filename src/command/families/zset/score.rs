@@ -67,7 +67,7 @@ pub(super) fn zrandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     if with_scores && count.is_some_and(|count| count.unsigned_abs() > i64::MAX as u64 / 2) {
         return Err(Error::fixed("ERR value is out of range"));
     }
-    let (mut rng, resp3) = (context.draws(), context.resp3);
+    let (mut rng, resp3) = (context.fork_rng(), context.resp3);
     let Some(set) = context.read::<SortedSet>(args.get(1))? else {
         return Ok(match count {
             Some(_) => Reply::Array(Vec::new()),
@@ -75,8 +75,8 @@ pub(super) fn zrandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         });
     };
     let Some(count) = count else {
-        let drawn = set.at(rng.below(set.len()));
-        return Ok(drawn.map_or(Reply::Null, |(member, _)| Reply::bulk(member)));
+        let picked = set.at(rng.below(set.len()));
+        return Ok(picked.map_or(Reply::Null, |(member, _)| Reply::bulk(member)));
     };
     let indexes = random::indexes(set.len(), count, &mut rng)?;
     let mut pairs = Pairs::new(with_scores, resp3, indexes.len());
@@ -97,7 +97,7 @@ pub(super) fn zscan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let (next, members) = set.scan(cursor, options.count);
     let mut found = Vec::new();
     for (member, score) in members {
-        if options.select(member)? {
+        if options.matches(member)? {
             found.push(Reply::bulk(member));
             // Never a RESP3 double, in either protocol.
             found.extend((!options.names_only).then(|| Reply::bulk_owned(format_double(score))));

@@ -99,8 +99,8 @@ impl Model {
             }
             ("SREM", [key, members @ ..]) => {
                 let set = self.set_of(key)?;
-                let gone = members.iter().filter(|member| set.remove(**member));
-                gone.count().into()
+                let removed = members.iter().filter(|member| set.remove(**member));
+                removed.count().into()
             }
             ("SPOP", [key]) => {
                 self.set_of(key)?;
@@ -147,8 +147,8 @@ impl Model {
             }
             ("HDEL", [key, fields @ ..]) => {
                 let hash = self.hash(key)?;
-                let gone = fields.iter().filter(|field| hash.remove(**field).is_some());
-                gone.count().into()
+                let removed = fields.iter().filter(|field| hash.remove(**field).is_some());
+                removed.count().into()
             }
             ("HINCRBY", [key, field, by]) => {
                 let hash = self.hash(key)?;
@@ -176,12 +176,12 @@ impl Model {
                 *score += number(by);
                 Some(score.to_string().into_bytes()).into()
             }
-            ("ZREM", [key, gone @ ..]) => {
+            ("ZREM", [key, removed @ ..]) => {
                 let members = self.scored(key)?;
-                let gone = gone
+                let removed = removed
                     .iter()
                     .filter(|member| members.remove(**member).is_some());
-                gone.count().into()
+                removed.count().into()
             }
             ("ZPOPMIN", [key]) => {
                 let members = self.scored(key)?;

@@ -1,14 +1,14 @@
 //! Strings of the model.
 
 use super::{
-    Bytes, Content, Deadline, Entry, Expected, Model, Outcome, WrongType, is_fleeting, number,
+    Bytes, Content, Deadline, Entry, Expected, Model, Outcome, WrongType, is_short_lived, number,
 };
 use crate::kit::{Value, ok};
 
 impl Model {
     pub(super) fn string_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
         Ok(match (name, args) {
-            ("GET", [key]) if is_fleeting(key) => Expected::Anything,
+            ("GET", [key]) if is_short_lived(key) => Expected::Anything,
             ("GET", [key]) => self.text(key)?.into(),
             ("SET", [key, value, options @ ..]) => self.set(key, value, options),
             ("APPEND", [key, tail]) => {
@@ -68,11 +68,11 @@ impl Model {
 
     fn set(&mut self, key: &[u8], value: &[u8], options: &[&[u8]]) -> Expected {
         let content = Content::Text(value.to_vec());
-        let there = self.keys.contains_key(key);
+        let exists = self.keys.contains_key(key);
         match options {
             [] => self.put(key, content),
-            [b"NX"] if there => return Expected::Value(Value::Nil),
-            [b"XX"] if !there => return Expected::Value(Value::Nil),
+            [b"NX"] if exists => return Expected::Value(Value::Nil),
+            [b"XX"] if !exists => return Expected::Value(Value::Nil),
             [b"NX"] | [b"XX"] => self.put(key, content),
             [b"KEEPTTL"] => match self.keys.get_mut(key) {
                 Some(entry) => entry.content = content,

@@ -1,0 +1,216 @@
+//! The slots that this group serves. Its own log decides that, and nothing else does.
+//!
+//! | row | value, in digits |
+//! |---|---|
+//! | `start`, `end` | the slots that it serves; absent in a cluster of one group |
+//! | `released` | the end of the slots that it gave away last, until their keys are dropped |
+//! | `unowned` | 1 while it holds keys of other groups' slots; 2 once the replicas may drop them, from cluster version 3 on |
+//! | `planned` | the number of groups that its slots are yet to be divided into at bootstrap |
+//! | `revision`, `flushed` | see `shared.rs` |
+//! | others | see `handover.rs` |
+
+use crate::slot::{SlotRange, slot_of};
+
+use super::{Catalog, Change, Row, Table, version};
+
+pub(super) const START: &[u8] = b"start";
+pub(super) const END: &[u8] = b"end";
+pub(super) const RELEASED: &[u8] = b"released";
+pub(super) const UNOWNED: &[u8] = b"unowned";
+pub(super) const PLANNED: &[u8] = b"planned";
+pub(super) const REVISION: &[u8] = b"revision";
+pub(super) const FLUSHED: &[u8] = b"flushed";
+
+pub(super) fn is_known(name: &[u8]) -> bool {
+    [START, END, RELEASED, UNOWNED, PLANNED, REVISION, FLUSHED].contains(&name)
+        || super::handover::is_known(name)
+}
+
+/// The rows that the request path needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Partition {
+    slots: SlotRange,
+    has_unowned_keys: bool,
+    allows_drop: bool,
+}
+
+/// A row with a number; 0 removes it.
+pub(super) fn row(name: &[u8], number: u64) -> Row {
+    match number {
+        0 => Row::removed(Table::Partition, name),
+        _ => Row::put(Table::Partition, name, number.to_string().into_bytes()),
+    }
+}
+
+pub(super) fn parse(value: &[u8]) -> Option<u64> {
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
+fn change<const N: usize>(rows: [(&[u8], u16); N]) -> Change {
+    Change {
+        is_initial: false,
+        rows: rows.map(|(name, number)| row(name, number.into())).into(),
+    }
+}
+
+impl Catalog {
+    /// Whether the cluster has several groups, or is being bootstrapped with several.
+    #[inline]
+    pub fn is_partitioned(&self) -> bool {
+        self.partition.is_some()
+    }
+
+    /// The slots that this group serves.
+    #[inline]
+    pub fn slots(&self) -> SlotRange {
+        self.partition.map_or(SlotRange::ALL, |one| one.slots)
+    }
+
+    /// Whether a split has left keys of another group here.
+    #[inline]
+    pub fn has_unowned_keys(&self) -> bool {
+        self.partition.is_some_and(|one| one.has_unowned_keys)
+    }
+
+    /// Whether each replica drops those keys at its own pace.
+    #[inline]
+    pub fn allows_drop(&self) -> bool {
+        self.partition.is_some_and(|one| one.allows_drop)
+    }
+
+    /// The slots whose keys are the same on all replicas.
+    pub fn compared_slots(&self) -> SlotRange {
+        match self.allows_drop() {
+            true => self.slots(),
+            false => SlotRange::ALL,
+        }
+    }
+
+    /// Whether a key of the keyspace belongs to another group.
+    #[inline]
+    pub fn is_unowned(&self, key: &[u8]) -> bool {
+        self.has_unowned_keys() && !self.slots().contains(slot_of(key))
+    }
+
+    /// The group that has split from this one, while this one still holds its keys.
+    pub fn released_to(&self) -> Option<u16> {
+        (self.number(RELEASED) > 0).then(|| self.slots().end)
+    }
+
+    /// The number of groups that the bootstrap has yet to divide this one into; 1 once it is complete.
+    pub fn planned_groups(&self) -> usize {
+        self.number(PLANNED).max(1) as usize
+    }
+
+    /// What gives away the slots from `start` on. `None` if that would not leave slots on both sides.
+    pub fn release_change(&self, start: u16) -> Option<Change> {
+        let slots = self.slots();
+        let planned = self.planned_groups() as u16 - 1;
+        (slots.start < start && start < slots.end).then(|| {
+            change([
+                (END, start),
+                (RELEASED, slots.end),
+                (UNOWNED, 1),
+                (PLANNED, if planned > 1 { planned } else { 0 }),
+            ])
+        })
+    }
+
+    /// What makes this copy the catalog of the group that begins at `start`: it serves what was released, if that was.
+    pub fn acquire_change(&self, start: u16) -> Change {
+        let end = match self.released_to() == Some(start) {
+            true => self.number(RELEASED) as u16,
+            false => start,
+        };
+        change([(START, start), (END, end), (RELEASED, 0), (PLANNED, 0)])
+    }
+
+    /// The value of a row; 0 if it is absent.
+    pub(super) fn number(&self, name: &[u8]) -> u64 {
+        let value = self.row(Table::Partition, name);
+        value.and_then(parse).unwrap_or(0)
+    }
+
+    pub(super) fn read_partition(&self) -> Result<Option<Partition>, String> {
+        let mut rows = self.rows_of(Table::Partition);
+        let (start, end) = (self.number(START), self.number(END));
+        if rows.any(|(_, value)| parse(value).is_none())
+            || start > end
+            || end > SlotRange::ALL.end.into()
+        {
+            let what = "the catalog has a slot range that this build cannot read";
+            return Err(format!("{what}: {}", version::ADVICE));
+        }
+        Ok((end > 0).then(|| Partition {
+            slots: SlotRange {
+                start: start as u16,
+                end: end as u16,
+            },
+            has_unowned_keys: self.number(UNOWNED) > 0,
+            allows_drop: self.number(UNOWNED) > 1,
+        }))
+    }
+}
+
+impl Change {
+    /// Has a new cluster divide itself into `groups` groups.
+    pub fn plan_groups(groups: u16) -> Change {
+        change([(END, SlotRange::ALL.end), (PLANNED, groups)])
+    }
+
+    /// The replicas may drop the keys of other groups.
+    pub fn allow_drop() -> Change {
+        change([(UNOWNED, 2)])
+    }
+
+    /// The keys of other groups are dropped.
+    pub fn without_unowned_keys() -> Change {
+        change([(RELEASED, 0), (UNOWNED, 0)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(catalog: &Catalog, change: Change) -> Catalog {
+        let mut next = catalog.clone();
+        next.apply_change(change).unwrap();
+        assert_eq!(Catalog::from_image(next.image()).unwrap(), next);
+        next
+    }
+
+    #[test]
+    fn both_sides_of_a_split_share_the_slots() {
+        let unsplit = Catalog::default();
+        assert!(!unsplit.is_partitioned());
+        let parent = after(&unsplit, unsplit.release_change(5000).unwrap());
+        let child = after(&parent, parent.acquire_change(5000));
+        assert_eq!(parent.slots().to_string(), "0-4999");
+        assert_eq!(child.slots().to_string(), "5000-16383");
+        assert_eq!(
+            (parent.released_to(), child.released_to()),
+            (Some(5000), None)
+        );
+        assert!(parent.is_unowned(b"foo") && !child.is_unowned(b"foo"));
+        assert!(!after(&parent, Change::without_unowned_keys()).has_unowned_keys());
+        for start in [0, 4999, 5000, 16384] {
+            assert!(child.release_change(start).is_none(), "{start}");
+        }
+        assert_eq!(
+            after(&parent, parent.acquire_change(6000)).slots().count(),
+            0
+        );
+    }
+
+    #[test]
+    fn each_bootstrap_split_decrements_the_planned_groups() {
+        let three = after(&Catalog::default(), Change::plan_groups(3));
+        assert!(three.is_partitioned() && three.slots() == SlotRange::ALL);
+        let two = after(&three, three.release_change(10922).unwrap());
+        let one = after(&two, two.release_change(5461).unwrap());
+        let child = after(&two, two.acquire_change(10922));
+        let planned = [three, two, one, child].map(|one| one.planned_groups());
+        assert_eq!(planned, [3, 2, 1, 1]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Renaming, copying and moving keys.
+
+use crate::command::context::Context;
+use crate::command::spec::Outcome;
+use crate::limits::DATABASES;
+use crate::resp::{Args, Error, Reply, parse_int};
+
+const SAME_OBJECT: Error = Error::fixed("ERR source and destination objects are the same");
+
+/// The number of a database. `message` stands for what is no number of 32 bits.
+///
+/// # Errors
+/// Redis' when it is no number, or names no database.
+pub(super) fn database_index(
+    argument: &[u8],
+    message: Option<&'static str>,
+) -> Result<usize, Error> {
+    let index = match (parse_int(argument), message) {
+        (Some(index), _) if i32::try_from(index).is_ok() => index,
+        (_, Some(message)) => return Err(Error::fixed(message)),
+        (None, None) => return Err(Error::NOT_INTEGER),
+        (Some(_), None) => {
+            return Err(Error::fixed(
+                "ERR value is out of range, value must between -2147483648 and 2147483647",
+            ));
+        }
+    };
+    usize::try_from(index)
+        .ok()
+        .filter(|index| *index < DATABASES)
+        .ok_or(Error::fixed("ERR DB index is out of range"))
+}
+
+pub(super) fn rename<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (from, to) = (args.get(1), args.get(2));
+    if context.peek_entry(from).is_none() {
+        return Err(Error::NO_SUCH_KEY);
+    }
+    if from != to {
+        move_value(context, from, to);
+    }
+    Ok(Reply::Ok)
+}
+
+pub(super) fn renamenx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (from, to) = (args.get(1), args.get(2));
+    if context.peek_entry(from).is_none() {
+        return Err(Error::NO_SUCH_KEY);
+    }
+    let is_free = context.peek_entry(to).is_none();
+    if is_free {
+        move_value(context, from, to);
+    }
+    Ok(Reply::flag(is_free))
+}
+
+/// Moves what stands at `from` to `to`.
+fn move_value(context: &mut Context<'_>, from: &[u8], to: &[u8]) {
+    if let Some(entry) = context.write_handle().remove(from) {
+        let (value, expires_at_ms) = entry.into_value();
+        context.set(to, value, expires_at_ms);
+    }
+}
+
+pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (from, to) = (args.get(1), args.get(2));
+    let (mut destination, mut replace) = (context.db, false);
+    let mut at = 3;
+    while at < args.len() {
+        if args.is(at, "replace") {
+            replace = true;
+        } else if args.is(at, "db") && at + 1 < args.len() {
+            destination = database_index(args.get(at + 1), None)?;
+            at += 1;
+        } else {
+            return Err(Error::SYNTAX);
+        }
+        at += 1;
+    }
+    if destination == context.db && from == to {
+        return Err(SAME_OBJECT);
+    }
+    context.check_same_db_kind(destination)?;
+    let Some(entry) = context.entry(from) else {
+        return Ok(Reply::Int(0));
+    };
+    let existing = context.keyspace.db(destination).peek(to, context.now_ms);
+    let is_free = existing.is_none();
+    if !is_free && !replace {
+        return Ok(Reply::Int(0));
+    }
+    let (value, expires_at_ms) = (entry.value().to_value(), entry.expires_at_ms());
+    context
+        .write_handle_of(destination)
+        .set(to, value, expires_at_ms);
+    Ok(Reply::Int(1))
+}
+
+pub(super) fn move_<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    let destination = database_index(args.get(2), None)?;
+    if destination == context.db {
+        return Err(SAME_OBJECT);
+    }
+    context.check_same_db_kind(destination)?;
+    let existing = context.keyspace.db(destination).peek(key, context.now_ms);
+    if context.peek_entry(key).is_none() || existing.is_some() {
+        return Ok(Reply::Int(0));
+    }
+    if let Some(entry) = context.write_handle().remove(key) {
+        let (value, expires_at_ms) = entry.into_value();
+        let mut handle = context.write_handle_of(destination);
+        handle.set(key, value, expires_at_ms);
+    }
+    Ok(Reply::Int(1))
+}

@@ -1,0 +1,143 @@
+//! Key expiry: `EXPIRE`, `TTL`, `PERSIST` and their variants.
+
+use crate::command::context::Context;
+use crate::command::expiry::{Condition, Unit, invalid_time, reported};
+use crate::command::spec::{Handler, Outcome};
+use crate::resp::{Args, Error, Reply, parse_int};
+
+use super::super::hash::remove_expired as remove_fields;
+
+/// The options behind the time.
+fn conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
+    let conditions = args.iter_from(3).map(|option| {
+        Condition::of_option(option).ok_or_else(|| {
+            let option = String::from_utf8_lossy(option);
+            Error::new(format!("ERR Unsupported option {option}"))
+        })
+    });
+    let conditions = conditions.collect::<Result<Vec<Condition>, Error>>()?;
+    let has = |condition| conditions.contains(&condition);
+    if has(Condition::Absent) && conditions.iter().any(|one| *one != Condition::Absent) {
+        return Err(Error::fixed(
+            "ERR NX and XX, GT or LT options at the same time are not compatible",
+        ));
+    }
+    if has(Condition::Later) && has(Condition::Earlier) {
+        return Err(Error::fixed(
+            "ERR GT and LT options at the same time are not compatible",
+        ));
+    }
+    Ok(conditions)
+}
+
+pub(super) fn expire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    update_expiry(context, args, Unit::Seconds, "expire")
+}
+
+pub(super) fn pexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    update_expiry(context, args, Unit::Milliseconds, "pexpire")
+}
+
+pub(super) fn expireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    update_expiry(context, args, Unit::UnixSeconds, "expireat")
+}
+
+pub(super) fn pexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    update_expiry(context, args, Unit::UnixMilliseconds, "pexpireat")
+}
+
+fn update_expiry<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+    unit: Unit,
+    command: &str,
+) -> Outcome<'k> {
+    let key = args.get(1);
+    let conditions = conditions(args)?;
+    let time = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
+    let at_ms = unit
+        .resolve(time, context.now_ms)
+        .ok_or_else(|| invalid_time(command))?;
+    let Some(entry) = context.peek_entry(key) else {
+        return Ok(Reply::Int(0));
+    };
+    let before_ms =
+        Some(reported(context, entry.expires_at_ms())).filter(|before_ms| *before_ms != 0);
+    if !conditions.iter().all(|one| one.allows(before_ms, at_ms)) {
+        return Ok(Reply::Int(0));
+    }
+    match u64::try_from(at_ms) {
+        Ok(at_ms) if at_ms > context.now_ms => context.set_expiry(key, at_ms),
+        _ => {
+            context.remove(key);
+        }
+    }
+    Ok(Reply::Int(1))
+}
+
+pub(super) fn persist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let entry = context.peek_entry(args.get(1));
+    let is_volatile = entry.is_some_and(|entry| entry.expires_at_ms() != 0);
+    if is_volatile {
+        context.set_expiry(args.get(1), 0);
+    }
+    Ok(Reply::flag(is_volatile))
+}
+
+pub(super) fn ttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let now_ms = context.now_ms;
+    expiry_reply(context, args, |at_ms| rounded_s(at_ms - now_ms))
+}
+
+pub(super) fn pttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let now_ms = context.now_ms;
+    expiry_reply(context, args, |at_ms| at_ms - now_ms)
+}
+
+pub(super) const EXPIRETIME: Handler = |context, args| expiry_reply(context, args, rounded_s);
+pub(super) const PEXPIRETIME: Handler = |context, args| expiry_reply(context, args, |at_ms| at_ms);
+
+/// `convert` of the key's expiry; -1 where it has none, -2 where there is no key.
+fn expiry_reply<'k>(
+    context: &Context<'_>,
+    args: Args<'_>,
+    convert: impl Fn(u64) -> u64,
+) -> Outcome<'k> {
+    Ok(Reply::Int(match context.entry(args.get(1)) {
+        None => -2,
+        Some(entry) if entry.expires_at_ms() == 0 => -1,
+        Some(entry) => convert(reported(context, entry.expires_at_ms())) as i64,
+    }))
+}
+
+fn rounded_s(time_ms: u64) -> u64 {
+    (time_ms + 500) / 1000
+}
+
+/// `__evict key version`: what the leader proposes for a key that is to make room; the version is the one
+/// that it had then, 8 bytes little-endian. A key that was changed since is left alone.
+pub(super) fn evict<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let version = args.get(2).try_into().map(u64::from_le_bytes);
+    let version = version.map_err(|_| Error::SYNTAX)?;
+    let is_evicted = context.write_handle().evict(args.get(1), version);
+    Ok(Reply::count(is_evicted.into()))
+}
+
+/// `__touch key ..`: a follower's client has read these keys. That the runner notes, as for any read.
+pub(super) fn touch<'k>(_context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    Ok(Reply::count(args.len() - 1))
+}
+
+/// `__expire key ..`: what the leader proposes for keys that it found past their expiry. A key
+/// that was set anew since is left alone.
+pub(super) fn remove_expired<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let mut removed = 0;
+    for key in args.iter_from(1) {
+        removed += match context.write_handle().remove_expired(key) {
+            true => 1,
+            // The fields of a hash expire each by itself.
+            false => remove_fields(context, key).unwrap_or(0),
+        };
+    }
+    Ok(Reply::count(removed))
+}

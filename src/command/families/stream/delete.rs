@@ -1,0 +1,132 @@
+//! Entries that are deleted with regard to groups: `XDELEX`, `XACKDEL`.
+
+use crate::command::context::Context;
+use crate::command::spec::{Handler, Outcome};
+use crate::resp::{Args, Error, Reply, parse_int};
+use crate::value::{References, Stream, StreamId};
+
+use super::ids;
+
+/// The option `KEEPREF`, `DELREF` or `ACKED`, if this argument is one.
+pub(super) fn references_at(args: Args<'_>, at: usize) -> Option<References> {
+    let words = [
+        ("keepref", References::Keep),
+        ("delref", References::Delete),
+        ("acked", References::Acked),
+    ];
+    let found = words.into_iter().find(|(word, _)| args.is(at, word));
+    found.map(|(_, references)| references)
+}
+
+/// `[KEEPREF | DELREF | ACKED] IDS count id ..`, in any order.
+struct Request {
+    references: References,
+    /// Where the ids begin, and how many there are.
+    ids_at: usize,
+    ids: usize,
+}
+
+impl Request {
+    fn parse(args: Args<'_>, mut at: usize) -> Result<Request, Error> {
+        let mut references = None;
+        let mut request = Request {
+            references: References::Keep,
+            ids_at: 0,
+            ids: 0,
+        };
+        while at < args.len() {
+            if let Some(named) = references_at(args, at).filter(|_| references.is_none()) {
+                references = Some(named);
+            } else if let Some(count) = args.at(at + 1).filter(|_| args.is(at, "ids")) {
+                let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
+                let count = count
+                    .filter(|count| *count > 0)
+                    .ok_or(Error::fixed("ERR Number of IDs must be a positive integer"))?;
+                if count > args.len() - at - 2 {
+                    return Err(Error::fixed(
+                        "ERR The `numids` parameter must match the number of arguments",
+                    ));
+                }
+                (request.ids_at, request.ids) = (at + 2, count);
+                at += 1 + count;
+            } else {
+                return Err(Error::SYNTAX);
+            }
+            at += 1;
+        }
+        if request.ids == 0 {
+            return Err(Error::SYNTAX);
+        }
+        request.references = references.unwrap_or(References::Keep);
+        Ok(request)
+    }
+
+    fn ids(&self, args: Args<'_>) -> Result<Vec<StreamId>, Error> {
+        let ids = args.iter_from(self.ids_at).take(self.ids);
+        ids.map(|id| ids::parse(id, 0)).collect()
+    }
+
+    /// The reply where there is nothing at all.
+    fn not_found_reply(&self) -> Reply<'static> {
+        Reply::Array(vec![Reply::Int(NOT_FOUND); self.ids])
+    }
+}
+
+/// What is said of each id.
+const NOT_FOUND: i64 = -1;
+const DELETED: i64 = 1;
+const STILL_REFERENCED: i64 = 2;
+
+/// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id ..`
+pub(super) const XDELEX: Handler = |context, args| delete(context, args, None);
+
+/// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id ..`
+pub(super) const XACKDEL: Handler = |context, args| delete(context, args, Some(args.get(2)));
+
+/// Deletes entries; with a group only those that are pending with it, which it acknowledges.
+fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome<'k> {
+    let key = args.get(1);
+    let stream = match group {
+        // A look at a group counts as one, as in Redis.
+        Some(_) => context.read::<Stream>(key)?,
+        None => context.peek::<Stream>(key)?,
+    };
+    let request = Request::parse(args, 2 + usize::from(group.is_some()))?;
+    let has_group = |stream: &&Stream| group.is_none_or(|name| stream.group(name).is_some());
+    let Some(stream) = stream.filter(has_group) else {
+        return Ok(request.not_found_reply());
+    };
+    let ids = request.ids(args)?;
+    // Nothing is marked as changed for what is not there.
+    let exists = |id: &StreamId| stream.contains(*id) || stream.is_unacknowledged(*id);
+    if !ids.iter().any(exists) {
+        return Ok(request.not_found_reply());
+    }
+    let (mut replies, mut any_deleted) = (Vec::with_capacity(ids.len()), false);
+    if let Some(mut stream) = context.change::<Stream>(key)? {
+        for id in ids {
+            let acknowledge = |name| stream.change_group(name, |group| group.acknowledge(id));
+            let is_acknowledged = group.and_then(acknowledge);
+            let code = if is_acknowledged == Some(false) {
+                NOT_FOUND
+            } else if request.references == References::Acked && stream.is_unacknowledged(id) {
+                STILL_REFERENCED
+            } else {
+                if request.references == References::Delete {
+                    stream.remove_references(id);
+                }
+                let is_deleted = stream.delete(id);
+                any_deleted |= is_deleted;
+                match is_deleted || is_acknowledged.is_some() {
+                    true => DELETED,
+                    false => NOT_FOUND,
+                }
+            };
+            replies.push(Reply::Int(code));
+        }
+    }
+    if any_deleted {
+        context.write_handle().record_secondary(key, "xdel");
+    }
+    Ok(Reply::Array(replies))
+}

@@ -1,0 +1,222 @@
+//! Subscriber counts for scripts: what `PUBLISH` and `PUBSUB NUMSUB` answer inside one.
+//!
+//! Subscriptions are not replicated, but a script must compute the same on every replica. So before a script
+//! that may publish is proposed, its node asks all nodes about each of its keys and arguments, and logs the
+//! counts with it. A channel that was not counted gets 1 if anybody may be subscribed to it, else 0.
+//!
+//! | bytes of each count | meaning |
+//! |---|---|
+//! | 4 | the count, which is not 0 |
+//! | 4 | length of what follows |
+//! | .. | a [`CountKind`], then the channel if it has one |
+
+use std::collections::{HashMap, HashSet};
+
+use crate::catalog::Catalog;
+use crate::limits::SCRIPT_CHANNEL_BYTES_MAX;
+use crate::resp::Args;
+use crate::value::ImageReader;
+
+use super::spec::Spec;
+
+/// What is counted. The numbers are in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum CountKind {
+    /// Subscribers of a channel, patterns that match it, and subscribers of a shard channel.
+    Channel = 0,
+    Pattern = 1,
+    Shard = 2,
+    /// Not 0 if there are subscriptions of that kind that the counts above may not cover.
+    OtherChannels = 3,
+    OtherPatterns = 4,
+    OtherShards = 5,
+    /// Nodes that did not answer.
+    Unreachable = 6,
+}
+
+impl CountKind {
+    /// The name of this count for `channel`.
+    pub fn key(self, channel: &[u8]) -> Vec<u8> {
+        [&[self as u8], channel].concat()
+    }
+
+    fn others(self) -> CountKind {
+        match self {
+            CountKind::Channel => CountKind::OtherChannels,
+            CountKind::Pattern => CountKind::OtherPatterns,
+            _ => CountKind::OtherShards,
+        }
+    }
+}
+
+/// Encodes counts, named by [`CountKind::key`], for the log.
+pub fn encode<'k>(counts: impl Iterator<Item = (&'k [u8], u64)>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (key, count) in counts {
+        bytes.extend_from_slice(&u32::try_from(count).unwrap_or(u32::MAX).to_le_bytes());
+        bytes.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(key);
+    }
+    bytes
+}
+
+/// The keys and arguments of a script that are counted.
+pub fn channels<'a>(args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let words = args.iter_from(3);
+    words.filter(|word| word.len() <= SCRIPT_CHANNEL_BYTES_MAX)
+}
+
+/// Whether a script's text names a command that needs the counts.
+fn mentions_pubsub(text: &[u8]) -> bool {
+    memchr::memchr2_iter(b'b', b'B', text).any(|at| {
+        let is = |word: &[u8]| {
+            let found = text.get(at.wrapping_sub(2)..at + word.len() - 2);
+            found.is_some_and(|found| found.eq_ignore_ascii_case(word))
+        };
+        is(b"publish") || is(b"pubsub")
+    })
+}
+
+/// Finds the scripts that need a census, and remembers it of those in the catalog.
+#[derive(Default)]
+pub struct Detector {
+    /// By SHA-1, and by the name of a function.
+    known: [HashMap<Vec<u8>, bool, foldhash::fast::RandomState>; 2],
+}
+
+impl Detector {
+    /// The catalog has changed.
+    pub fn invalidate(&mut self) {
+        self.known.iter_mut().for_each(HashMap::clear);
+    }
+
+    /// Whether the script of an `EVAL`, `EVALSHA`, `FCALL` or their read-only forms may publish or ask `PUBSUB`.
+    pub fn needs_counts(&mut self, catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
+        let script = args.at(1).unwrap_or_default();
+        let in_text = match spec.name {
+            "eval" | "eval_ro" => mentions_pubsub(script),
+            "evalsha" | "evalsha_ro" => self.look_up(0, script, || {
+                Some(catalog.script(&script.to_ascii_lowercase())?.body)
+            }),
+            "fcall" | "fcall_ro" => self.look_up(1, script, || {
+                Some(catalog.library(catalog.function(script)?.1)?.code)
+            }),
+            _ => return false,
+        };
+        // Redisson passes the command's name as an argument.
+        let is_command = |word: &[u8]| (6..=8).contains(&word.len()) && mentions_pubsub(word);
+        in_text || args.iter_from(3).any(is_command)
+    }
+
+    fn look_up<'c>(
+        &mut self,
+        kind: usize,
+        name: &[u8],
+        text: impl FnOnce() -> Option<&'c [u8]>,
+    ) -> bool {
+        /// Each name can be spelled in many ways.
+        const KNOWN_MAX: usize = 4096;
+        let known = &mut self.known[kind];
+        if let Some(mentions) = known.get(name) {
+            return *mentions;
+        }
+        // It may be loaded by a command that is still on its way.
+        let Some(mentions) = text().map(mentions_pubsub) else {
+            return true;
+        };
+        if known.len() >= KNOWN_MAX {
+            known.clear();
+        }
+        known.insert(name.to_vec(), mentions);
+        mentions
+    }
+}
+
+/// The counts as one script reads them.
+pub(super) struct SubscriberCounts<'a> {
+    counts: HashMap<&'a [u8], u32>,
+    /// Channels that were counted: they have no subscriber unless `counts` says so.
+    counted: HashSet<&'a [u8]>,
+}
+
+impl<'a> SubscriberCounts<'a> {
+    /// `args` are the script's.
+    pub fn read(bytes: &'a [u8], args: Args<'a>) -> SubscriberCounts<'a> {
+        let (mut reader, mut counts) = (ImageReader::new(bytes), HashMap::new());
+        let mut counted: HashSet<_> = channels(args).collect();
+        while let (Ok(count), Ok(key @ [kind, channel @ ..])) = (reader.u32(), reader.field()) {
+            counts.insert(key, count);
+            if *kind <= CountKind::Shard as u8 {
+                // For another script of the same transaction.
+                counted.insert(channel);
+            }
+        }
+        SubscriberCounts { counts, counted }
+    }
+
+    /// The sum of these tallies for `channel`. Never 0 if it may have a subscriber.
+    pub fn subscribers(&self, channel: &[u8], kinds: &[CountKind]) -> i64 {
+        let count = |kind: CountKind, channel: &[u8]| {
+            let count = self.counts.get(&kind.key(channel)[..]);
+            count.map_or(0, |count| i64::from(*count))
+        };
+        let kinds = kinds.iter();
+        let known = match self.counted.contains(channel) {
+            true => kinds.map(|kind| count(*kind, channel)).sum(),
+            false => kinds
+                .map(|kind| count(kind.others(), b""))
+                .sum::<i64>()
+                .min(1),
+        };
+        known.max(count(CountKind::Unreachable, b"").min(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::golden::grammar::request;
+
+    #[test]
+    fn pubsub_commands_are_detected_in_any_case_and_position() {
+        for text in [
+            "publish",
+            "x('SPUBLISH')",
+            "rcall('PubSub'",
+            "-- b B pub publish",
+        ] {
+            assert!(mentions_pubsub(text.as_bytes()), "{text}");
+        }
+        for text in ["", "b", "ub", "publis", "pubsu", "'pub'..'lish'"] {
+            assert!(!mentions_pubsub(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_count_is_exact_or_an_upper_bound() {
+        let both = [CountKind::Channel, CountKind::Pattern];
+        let seen = |counts: &[(CountKind, &str, u64)], channel: &str, kinds: &[CountKind]| {
+            let key = |(kind, name, _): &(CountKind, &str, u64)| kind.key(name.as_bytes());
+            let keys: Vec<_> = counts.iter().map(key).collect();
+            let bytes = encode(keys.iter().zip(counts).map(|(key, one)| (&key[..], one.2)));
+            request("eval x 1 key arg", |args| {
+                SubscriberCounts::read(&bytes, args).subscribers(channel.as_bytes(), kinds)
+            })
+        };
+        let counts = [
+            (CountKind::Channel, "key", 2),
+            (CountKind::Pattern, "key", 3),
+            (CountKind::Channel, "neighbour", 4),
+            (CountKind::OtherPatterns, "", 7),
+        ];
+        assert_eq!(seen(&counts, "key", &both), 5);
+        assert_eq!(seen(&counts, "key", &[CountKind::Channel]), 2);
+        assert_eq!(seen(&counts, "arg", &both), 0);
+        assert_eq!(seen(&counts, "neighbour", &both), 4);
+        assert_eq!(seen(&counts, "computed", &both), 1);
+        assert_eq!(seen(&counts, "computed", &[CountKind::Shard]), 0);
+        assert_eq!(seen(&[], "computed", &both), 0);
+        assert_eq!(seen(&[(CountKind::Unreachable, "", 2)], "arg", &both), 1);
+    }
+}

@@ -1,0 +1,318 @@
+//! Redis' directives that change nothing here: taken and shown, so that its files and tools work.
+//!
+//! The defaults are Redis 7.2's, or those of Redis 8.8 or Valkey 9.1 for later directives.
+
+use super::directive::{Directive, Effect, Kind};
+use super::keyspace_events::UNSUPPORTED_CLASSES;
+use super::table::{Name, int, memory};
+
+use Effect::{Fixed, Ignored, Only};
+use Kind::{Flag, List, Text, Word};
+
+const NUMBER: Kind = int(i64::MIN, i64::MAX);
+const BYTES: Kind = memory(0, i64::MAX);
+
+const CLIENT_TLS: Effect = Ignored("the client's preference among the supported ciphers is used");
+const TLS_SESSIONS: Effect = Ignored("sessions resume by tickets, which clients keep for hours");
+const TLS_OUTGOING: Effect = Ignored("outgoing connections to peers present tls-cert-file");
+const REPLICAS: Effect = Ignored("replicas are members of the Raft group");
+const AS_REDIS: Effect = Ignored("Redis replicas are served with Redis' default");
+const ANNOUNCED: Effect = Ignored("see announce-address");
+const ACKNOWLEDGED: Effect =
+    Ignored("every acknowledged write is on a quorum, or on all voters with durability all");
+const CLUSTER: Effect =
+    Ignored("the cluster is a Raft group; see cluster-peers, join and announce-address");
+const AOF: Effect = Ignored("there is no AOF; see log-backend and checkpoint-log-size");
+const RDB: Effect = Ignored("there is no RDB file");
+const WRITE_ERRORS: Effect = Fixed("a log write failure always stops writes");
+const FREEING: Effect = Ignored("lazy freeing is not configurable");
+const MEMORY: Effect = Ignored("memory management differs from Redis'");
+const ENCODINGS: Effect = Ignored("this encoding does not exist here");
+const CPUS: Effect = Ignored("see core-list");
+const SOCKETS: Effect = Ignored("the kernel chooses the source address of connections to peers");
+const SYSLOG: Effect = Ignored("messages go to logfile or standard error");
+const SHUTDOWN: Effect = Ignored("shutdown always persists acknowledged writes");
+const CERTIFICATE_USERS: Effect = Only(
+    "a client certificate does not select a user here, so its client would get the default user's \
+     permissions; use AUTH",
+);
+const TLS_RELOAD: Effect = Ignored("send SIGHUP or use CONFIG SET to reload certificates");
+const IMPORT: Effect = Ignored("keys always expire; use REPLICAOF or quorate import");
+const ZONE: Effect = Ignored("see zone");
+const SLOTS: Effect = Ignored("the leader serves all slots");
+const TYPES: Effect = Ignored("arrays and vector sets are not supported");
+const EVENT_LOOP: Effect = Ignored("each core schedules its own I/O");
+const TRANSPORTS: Effect = Ignored("Multipath TCP and RDMA are not supported");
+const LOG_FORMAT: Effect = Ignored("the log has one format");
+const USER_DATA: Effect =
+    Ignored("the log always includes keys that REPLICAOF skips and the output of redis.log");
+const COMMAND_LOG: Effect = Ignored("only slow commands are logged; see SLOWLOG");
+const OTHER: Effect = Ignored("the feature does not exist here");
+
+const fn ignored(
+    name: &'static str,
+    default: &'static str,
+    kind: Kind,
+    effect: Effect,
+) -> Directive {
+    Directive {
+        id: None,
+        name,
+        default,
+        kind,
+        effect,
+        help: "",
+    }
+}
+
+/// In groups of one reason.
+#[rustfmt::skip]
+pub(super) const IGNORED: &[Directive] = &[
+    ignored("tls-prefer-server-ciphers", "no", Flag, CLIENT_TLS),
+    ignored("tls-session-cache-size", "20480", NUMBER, TLS_SESSIONS),
+    ignored("tls-session-cache-timeout", "300", NUMBER, TLS_SESSIONS),
+    ignored("tls-dh-params-file", "\"\"", Text, CLIENT_TLS),
+    ignored("tls-client-cert-file", "\"\"", Text, TLS_OUTGOING),
+    ignored("tls-client-key-file", "\"\"", Text, TLS_OUTGOING),
+    ignored("tls-client-key-file-pass", "\"\"", Text, TLS_OUTGOING),
+    ignored("tls-auth-clients-user", "off", Word(&["off", "CN", "URI"]), CERTIFICATE_USERS),
+    ignored("tls-auto-reload-interval", "0", NUMBER, TLS_RELOAD),
+    ignored("repl-disable-tcp-nodelay", "no", Flag, AS_REDIS),
+    ignored("repl-diskless-load", "disabled", Word(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]), REPLICAS),
+    ignored("repl-diskless-sync", "yes", Flag, AS_REDIS),
+    ignored("repl-diskless-sync-delay", "5", NUMBER, AS_REDIS),
+    ignored("repl-diskless-sync-max-replicas", "0", NUMBER, AS_REDIS),
+    ignored("repl-ping-replica-period", "10", NUMBER, AS_REDIS),
+    ignored("repl-timeout", "60", NUMBER, AS_REDIS),
+    ignored("replica-announced", "yes", Flag, REPLICAS),
+    ignored("replica-ignore-disk-write-errors", "no", Flag, REPLICAS),
+    ignored("replica-ignore-maxmemory", "yes", Flag, REPLICAS),
+    ignored("replica-lazy-flush", "no", Flag, REPLICAS),
+    ignored("replica-priority", "100", NUMBER, REPLICAS),
+    ignored("replica-read-only", "yes", Flag, REPLICAS),
+    ignored("replica-serve-stale-data", "yes", Flag, REPLICAS),
+    ignored("propagation-error-behavior", "ignore", Word(&["ignore", "panic", "panic-on-replicas"]), REPLICAS),
+    ignored("dual-channel-replication-enabled", "no", Flag, REPLICAS),
+    ignored("repl-rdb-channel", "yes", Flag, REPLICAS),
+    ignored("replica-full-sync-buffer-limit", "0", BYTES, REPLICAS),
+    ignored("import-mode", "no", Flag, IMPORT),
+    ignored("replica-announce-ip", "\"\"", Text, ANNOUNCED),
+    ignored("replica-announce-port", "0", NUMBER, ANNOUNCED),
+    ignored("availability-zone", "\"\"", Text, ZONE),
+    ignored("min-replicas-max-lag", "10", NUMBER, ACKNOWLEDGED),
+    ignored("min-replicas-to-write", "0", NUMBER, ACKNOWLEDGED),
+    ignored("cluster-allow-pubsubshard-when-down", "yes", Flag, CLUSTER),
+    ignored("cluster-allow-reads-when-down", "no", Flag, CLUSTER),
+    ignored("cluster-allow-replica-migration", "yes", Flag, CLUSTER),
+    ignored("cluster-announce-bus-port", "0", NUMBER, CLUSTER),
+    ignored("cluster-announce-hostname", "\"\"", Text, CLUSTER),
+    ignored("cluster-announce-human-nodename", "\"\"", Text, CLUSTER),
+    ignored("cluster-announce-ip", "\"\"", Text, CLUSTER),
+    ignored("cluster-announce-port", "0", NUMBER, CLUSTER),
+    ignored("cluster-announce-tls-port", "0", NUMBER, CLUSTER),
+    ignored("cluster-config-file", "nodes.conf", Text, CLUSTER),
+    ignored("cluster-link-sendbuf-limit", "0", BYTES, CLUSTER),
+    ignored("cluster-migration-barrier", "1", NUMBER, CLUSTER),
+    ignored("cluster-node-timeout", "15000", NUMBER, CLUSTER),
+    ignored("cluster-port", "0", NUMBER, CLUSTER),
+    ignored("cluster-preferred-endpoint-type", "ip", Word(&["ip", "hostname", "unknown-endpoint"]), CLUSTER),
+    ignored("cluster-replica-no-failover", "no", Flag, CLUSTER),
+    ignored("cluster-replica-validity-factor", "10", NUMBER, CLUSTER),
+    ignored("cluster-require-full-coverage", "yes", Flag, CLUSTER),
+    ignored("cluster-announce-client-ipv4", "\"\"", Text, CLUSTER),
+    ignored("cluster-announce-client-ipv6", "\"\"", Text, CLUSTER),
+    ignored("cluster-announce-client-port", "0", NUMBER, CLUSTER),
+    ignored("cluster-announce-client-tls-port", "0", NUMBER, CLUSTER),
+    ignored("cluster-blacklist-ttl", "60", NUMBER, CLUSTER),
+    ignored("cluster-compatibility-sample-ratio", "0", NUMBER, CLUSTER),
+    ignored("cluster-config-save-behavior", "sync", Word(&["sync", "best-effort"]), CLUSTER),
+    ignored("cluster-databases", "1", NUMBER, CLUSTER),
+    ignored("cluster-manual-failover-timeout", "5000", NUMBER, CLUSTER),
+    ignored("cluster-message-gossip-perc", "10", NUMBER, CLUSTER),
+    ignored("cluster-ping-interval", "0", NUMBER, CLUSTER),
+    ignored("cluster-slot-migration-handoff-max-lag-bytes", "1048576", BYTES, SLOTS),
+    ignored("cluster-slot-migration-log-max-len", "1000", NUMBER, SLOTS),
+    ignored("cluster-slot-migration-max-archived-tasks", "32", NUMBER, SLOTS),
+    ignored("cluster-slot-migration-sync-buffer-drain-timeout", "60000", NUMBER, SLOTS),
+    ignored("cluster-slot-migration-write-pause-timeout", "10000", NUMBER, SLOTS),
+    ignored("cluster-slot-stats-enabled", "no", List, SLOTS),
+    ignored("slot-migration-max-failover-repl-bytes", "0", BYTES, SLOTS),
+    ignored("aof-disable-auto-gc", "no", Flag, AOF),
+    ignored("aof-load-corrupt-tail-max-size", "0", NUMBER, AOF),
+    ignored("aof-load-truncated", "yes", Flag, AOF),
+    ignored("aof-rewrite-incremental-fsync", "yes", Flag, AOF),
+    ignored("aof-timestamp-enabled", "no", Flag, AOF),
+    ignored("aof-use-rdb-preamble", "yes", Flag, AOF),
+    ignored("appenddirname", "appendonlydir", Text, AOF),
+    ignored("appendfilename", "appendonly.aof", Text, AOF),
+    ignored("auto-aof-rewrite-min-size", "67108864", BYTES, AOF),
+    ignored("auto-aof-rewrite-percentage", "100", NUMBER, AOF),
+    ignored("no-appendfsync-on-rewrite", "no", Flag, AOF),
+    ignored("dbfilename", "dump.rdb", Text, RDB),
+    ignored("rdb-del-sync-files", "no", Flag, RDB),
+    ignored("rdb-save-incremental-fsync", "yes", Flag, RDB),
+    ignored("rdbchecksum", "yes", Flag, RDB),
+    ignored("rdbcompression", "yes", Flag, RDB),
+    ignored("rdb-key-save-delay", "0", NUMBER, RDB),
+    ignored("rdb-version-check", "strict", Word(&["strict", "relaxed"]), RDB),
+    ignored("key-load-delay", "0", NUMBER, RDB),
+    ignored("loading-process-events-interval-bytes", "2097152", BYTES, RDB),
+    ignored("sanitize-dump-payload", "no", Word(&["no", "yes", "clients"]), RDB),
+    ignored("stop-writes-on-bgsave-error", "yes", Flag, WRITE_ERRORS),
+    ignored("lazyfree-lazy-eviction", "no", Flag, FREEING),
+    ignored("lazyfree-lazy-expire", "no", Flag, FREEING),
+    ignored("lazyfree-lazy-server-del", "no", Flag, FREEING),
+    ignored("lazyfree-lazy-user-del", "no", Flag, FREEING),
+    ignored("lazyfree-lazy-user-flush", "no", Flag, FREEING),
+    ignored("lazyexpire-nested-arbitrary-keys", "yes", Flag, FREEING),
+    ignored("active-defrag-cycle-max", "25", NUMBER, MEMORY),
+    ignored("active-defrag-cycle-min", "1", NUMBER, MEMORY),
+    ignored("active-defrag-cycle-us", "500", NUMBER, MEMORY),
+    ignored("active-defrag-ignore-bytes", "104857600", BYTES, MEMORY),
+    ignored("active-defrag-max-scan-fields", "1000", NUMBER, MEMORY),
+    ignored("active-defrag-threshold-lower", "10", NUMBER, MEMORY),
+    ignored("active-defrag-threshold-upper", "100", NUMBER, MEMORY),
+    ignored("active-expire-effort", "1", NUMBER, MEMORY),
+    ignored("activedefrag", "no", Flag, MEMORY),
+    ignored("activerehashing", "yes", Flag, MEMORY),
+    ignored("dynamic-hz", "yes", Flag, MEMORY),
+    ignored("jemalloc-bg-thread", "yes", Flag, MEMORY),
+    ignored("maxmemory-eviction-tenacity", "10", NUMBER, MEMORY),
+    ignored("hash-seed", "\"\"", Text, MEMORY),
+    ignored("key-memory-histograms", "no", Flag, MEMORY),
+    ignored("list-compress-depth", "0", NUMBER, ENCODINGS),
+    ignored("array-slice-size", "4096", NUMBER, TYPES),
+    ignored("array-sparse-kmax", "10", NUMBER, TYPES),
+    ignored("array-sparse-kmin", "5", NUMBER, TYPES),
+    ignored("vset-force-single-threaded-execution", "no", Flag, TYPES),
+    ignored("aof_rewrite_cpulist", "\"\"", Text, CPUS),
+    ignored("bgsave_cpulist", "\"\"", Text, CPUS),
+    ignored("bio_cpulist", "\"\"", Text, CPUS),
+    ignored("server_cpulist", "\"\"", Text, CPUS),
+    ignored("io-threads-do-reads", "no", Flag, CPUS),
+    ignored("io-threads-always-active", "no", Flag, EVENT_LOOP),
+    ignored("lookahead", "16", NUMBER, EVENT_LOOP),
+    ignored("max-new-connections-per-cycle", "10", NUMBER, EVENT_LOOP),
+    ignored("max-new-tls-connections-per-cycle", "1", NUMBER, EVENT_LOOP),
+    ignored("min-io-threads-avoid-copy-reply", "7", NUMBER, EVENT_LOOP),
+    ignored("min-string-size-avoid-copy-reply", "16384", BYTES, EVENT_LOOP),
+    ignored("min-string-size-avoid-copy-reply-threaded", "65536", BYTES, EVENT_LOOP),
+    ignored("prefetch-batch-max-size", "16", NUMBER, EVENT_LOOP),
+    ignored("bind-source-addr", "\"\"", List, SOCKETS),
+    ignored("socket-mark-id", "0", NUMBER, SOCKETS),
+    ignored("mptcp", "no", Flag, TRANSPORTS),
+    ignored("repl-mptcp", "no", Flag, TRANSPORTS),
+    ignored("rdma-bind", "\"\"", List, TRANSPORTS),
+    ignored("rdma-completion-vector", "-1", NUMBER, TRANSPORTS),
+    ignored("rdma-port", "0", NUMBER, TRANSPORTS),
+    ignored("rdma-rx-size", "1048576", BYTES, TRANSPORTS),
+    ignored("syslog-enabled", "no", Flag, SYSLOG),
+    ignored("syslog-facility", "local0", Text, SYSLOG),
+    ignored("syslog-ident", "redis", Text, SYSLOG),
+    ignored("log-format", "legacy", Word(&["legacy", "logfmt", "json"]), LOG_FORMAT),
+    ignored("log-timestamp-format", "legacy", Word(&["legacy", "iso8601", "milliseconds"]), LOG_FORMAT),
+    ignored("hide-user-data-from-log", "no", Flag, USER_DATA),
+    ignored("commandlog-large-reply-max-len", "128", NUMBER, COMMAND_LOG),
+    ignored("commandlog-large-request-max-len", "128", NUMBER, COMMAND_LOG),
+    ignored("commandlog-reply-larger-than", "1048576", NUMBER, COMMAND_LOG),
+    ignored("commandlog-request-larger-than", "1048576", NUMBER, COMMAND_LOG),
+    ignored("shutdown-on-sigint", "default", List, SHUTDOWN),
+    ignored("shutdown-on-sigterm", "default", List, SHUTDOWN),
+    ignored("shutdown-timeout", "10", NUMBER, SHUTDOWN),
+    ignored("always-show-logo", "no", Flag, OTHER),
+    ignored("crash-log-enabled", "yes", Flag, OTHER),
+    ignored("crash-memcheck-enabled", "yes", Flag, OTHER),
+    ignored("disable-thp", "yes", Flag, OTHER),
+    ignored("enable-module-command", "no", Word(&["no", "yes", "local"]), OTHER),
+    ignored("enable-protected-configs", "no", Word(&["no", "yes", "local"]), OTHER),
+    ignored("ignore-warnings", "\"\"", Text, OTHER),
+    ignored("latency-tracking-info-percentiles", "50 99 99.9", List, OTHER),
+    ignored("locale-collate", "\"\"", Text, OTHER),
+    ignored("oom-score-adj", "no", Word(&["no", "yes", "relative", "absolute"]), OTHER),
+    ignored("oom-score-adj-values", "0 200 800", List, OTHER),
+    ignored("proc-title-template", "\"{title} {listen-addr} {server-mode}\"", Text, OTHER),
+    ignored("set-proc-title", "yes", Flag, OTHER),
+    ignored("debug-context", "\"\"", Text, OTHER),
+    ignored("enable-debug-assert", "no", Flag, OTHER),
+    ignored("extended-redis-compatibility", "no", Flag, OTHER),
+    ignored("lua-enable-insecure-api", "no", Flag, OTHER),
+    ignored("use-exit-on-panic", "no", Flag, OTHER),
+    ignored("watchdog-period", "0", NUMBER, OTHER),
+];
+
+/// Other names of directives, each with the one that is used here. Both are shown, as in Redis.
+pub(super) const ALIASES: &[(&str, &str)] = &[
+    ("slave-serve-stale-data", "replica-serve-stale-data"),
+    ("slave-read-only", "replica-read-only"),
+    ("slave-ignore-maxmemory", "replica-ignore-maxmemory"),
+    ("slave-lazy-flush", "replica-lazy-flush"),
+    ("slave-announce-ip", "replica-announce-ip"),
+    ("slave-announce-port", "replica-announce-port"),
+    ("slave-priority", "replica-priority"),
+    ("slaveof", "replicaof"),
+    ("repl-ping-slave-period", "repl-ping-replica-period"),
+    ("min-slaves-to-write", "min-replicas-to-write"),
+    ("min-slaves-max-lag", "min-replicas-max-lag"),
+    ("cluster-slave-no-failover", "cluster-replica-no-failover"),
+    (
+        "cluster-slave-validity-factor",
+        "cluster-replica-validity-factor",
+    ),
+    ("primaryauth", "masterauth"),
+    ("primaryuser", "masteruser"),
+    (
+        "commandlog-execution-slower-than",
+        "slowlog-log-slower-than",
+    ),
+    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
+    ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
+    ("bgsave-cpulist", "bgsave_cpulist"),
+    ("bio-cpulist", "bio_cpulist"),
+    ("server-cpulist", "server_cpulist"),
+    ("lua-enable-deprecated-api", "lua-enable-insecure-api"),
+    ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
+    ("hash-max-ziplist-value", "hash-max-listpack-value"),
+    ("list-max-ziplist-size", "list-max-listpack-size"),
+    ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
+    ("zset-max-ziplist-value", "zset-max-listpack-value"),
+    ("lua-time-limit", "busy-reply-threshold"),
+];
+
+/// Directives of older versions that Redis itself takes and forgets, or had for a while.
+const RETIRED: &[&str] = &[
+    "events-per-io-thread",
+    "gopher-enabled",
+    "list-max-ziplist-entries",
+    "list-max-ziplist-value",
+    "lua-replicate-commands",
+];
+
+/// The present name of a directive that `name`, in any case, is an older name of.
+pub(super) fn canonical_name(name: &str) -> Option<&'static str> {
+    ALIASES
+        .iter()
+        .find(|(old, _)| old.eq_ignore_ascii_case(name))
+        .map(|(_, canonical)| *canonical)
+}
+
+/// Whether only older versions of Redis have a directive of this name, in any case.
+pub(super) fn is_retired(name: &str) -> bool {
+    RETIRED.iter().any(|old| old.eq_ignore_ascii_case(name))
+}
+
+/// For a value that Redis accepts and this server lacks: the nearest one that it has, and why. For files only,
+/// so that a node starts; `CONFIG SET` refuses such a value.
+pub(super) fn substitute(name: Name, value: &str) -> Option<(String, &'static str)> {
+    match name {
+        Name::MaxmemoryPolicy => {
+            let value = value.to_ascii_lowercase();
+            let reason = "eviction by least recent modification is not supported";
+            Some((format!("{}-lru", value.strip_suffix("-lrm")?), reason))
+        }
+        Name::NotifyKeyspaceEvents if value.contains(UNSUPPORTED_CLASSES) => {
+            let reason = "overwrite, type-change and subkey events are not supported";
+            Some((value.replace(UNSUPPORTED_CLASSES, ""), reason))
+        }
+        _ => None,
+    }
+}

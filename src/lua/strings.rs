@@ -1,0 +1,257 @@
+//! Functions of `string` that are ours: the stock ones search without an end.
+
+use memchr::memmem;
+
+use super::budget;
+use super::buffer::Buffer;
+use super::ffi::{Function, Kind, Lua, upvalue_index};
+use super::pattern::{Capture, MatchError, Matcher, until_zero};
+
+pub const FUNCTIONS: [(&str, Function); 6] = [
+    ("find", find),
+    ("gfind", renamed),
+    ("gmatch", match_all),
+    ("gsub", replace),
+    ("match", match_one),
+    ("rep", repeat),
+];
+
+/// Bytes that make a text a pattern.
+const SPECIAL: &[u8] = b"^$*+?.([%-";
+
+extern "C-unwind" fn find(lua: Lua) -> i32 {
+    search(lua, true)
+}
+
+extern "C-unwind" fn match_one(lua: Lua) -> i32 {
+    search(lua, false)
+}
+
+fn search(lua: Lua, is_find: bool) -> i32 {
+    let (text, pattern) = (lua.check_bytes(1), lua.check_bytes(2));
+    let from = match lua.optional_integer(3, 1) {
+        from if from < 0 => (text.len() + 1).saturating_sub(from.unsigned_abs()).max(1),
+        from => from.unsigned_abs().max(1),
+    };
+    let from = (from - 1).min(text.len());
+    let is_plain = || lua.is_true(4) || !until_zero(pattern).iter().any(|b| SPECIAL.contains(b));
+    if is_find && is_plain() {
+        let found = memmem::find(&text[from..], pattern);
+        budget::spend_search(found.unwrap_or(text.len() - from));
+        // The pattern was looked at byte by byte.
+        budget::spend(pattern.len() as u64);
+        match found {
+            None => lua.push_nil(),
+            Some(at) => {
+                lua.push_number((from + at + 1) as f64);
+                lua.push_number((from + at + pattern.len()) as f64);
+                return 2;
+            }
+        }
+        return 1;
+    }
+    let is_anchored = pattern.first() == Some(&b'^');
+    let mut matcher = Matcher::new(text, &pattern[usize::from(is_anchored)..]);
+    for at in from..=text.len() {
+        if let Some(end) = match_or_raise(lua, matcher.match_at(at)) {
+            if !is_find {
+                return push_captures(lua, &matcher, text, Some((at, end)));
+            }
+            lua.push_number((at + 1) as f64);
+            lua.push_number(end as f64);
+            return 2 + push_captures(lua, &matcher, text, None);
+        }
+        if is_anchored {
+            break;
+        }
+    }
+    lua.push_nil();
+    1
+}
+
+fn match_or_raise(lua: Lua, found: Result<Option<usize>, MatchError>) -> Option<usize> {
+    match found {
+        Ok(end) => end,
+        Err(MatchError::Malformed(text)) => lua.fail(text),
+        Err(MatchError::OutOfBudget) => {
+            // Raises by itself.
+            lua.push_nil();
+            None
+        }
+    }
+}
+
+/// Puts a capture on the stack, or the whole match where there are none.
+fn push_capture(
+    lua: Lua,
+    matcher: &Matcher<'_>,
+    text: &[u8],
+    number: usize,
+    whole: (usize, usize),
+) {
+    match matcher.captures().get(number) {
+        Some(Capture::Closed(from, to)) => lua.push_bytes(&text[*from..*to]),
+        Some(Capture::Position(at)) => lua.push_number((at + 1) as f64),
+        Some(Capture::Open(_)) => lua.fail("unfinished capture"),
+        None if number == 0 => lua.push_bytes(&text[whole.0..whole.1]),
+        None => lua.fail("invalid capture index"),
+    }
+}
+
+/// Puts all captures on the stack; without any, the whole match, if given.
+fn push_captures(
+    lua: Lua,
+    matcher: &Matcher<'_>,
+    text: &[u8],
+    whole: Option<(usize, usize)>,
+) -> i32 {
+    let count = matcher.captures().len().max(usize::from(whole.is_some()));
+    if lua.check_stack(count as i32) == 0 {
+        lua.fail("stack overflow (too many captures)");
+    }
+    for number in 0..count {
+        push_capture(lua, matcher, text, number, whole.unwrap_or_default());
+    }
+    count as i32
+}
+
+extern "C-unwind" fn renamed(lua: Lua) -> i32 {
+    lua.fail("'string.gfind' was renamed to 'string.gmatch'")
+}
+
+extern "C-unwind" fn match_all(lua: Lua) -> i32 {
+    lua.check_bytes(1);
+    lua.check_bytes(2);
+    lua.set_top(2);
+    lua.push_number(0.0);
+    lua.push_function(match_next, 3);
+    1
+}
+
+/// The iterator of `gmatch`: its own values are text, pattern, and where to go on.
+extern "C-unwind" fn match_next(lua: Lua) -> i32 {
+    let text = lua.bytes(upvalue_index(1)).unwrap_or_default();
+    let pattern = lua.bytes(upvalue_index(2)).unwrap_or_default();
+    let from = lua.number(upvalue_index(3)) as usize;
+    let mut matcher = Matcher::new(text, pattern);
+    for at in from..=text.len() {
+        if let Some(end) = match_or_raise(lua, matcher.match_at(at)) {
+            // Behind an empty match it goes on with the next byte.
+            lua.push_number((end + usize::from(end == at)) as f64);
+            lua.replace(upvalue_index(3));
+            return push_captures(lua, &matcher, text, Some((at, end)));
+        }
+    }
+    0
+}
+
+extern "C-unwind" fn replace(lua: Lua) -> i32 {
+    let (text, pattern) = (lua.check_bytes(1), lua.check_bytes(2));
+    if !matches!(
+        lua.kind(3),
+        Kind::Number | Kind::String | Kind::Function | Kind::Table
+    ) {
+        lua.fail_argument(3, c"string/function/table expected");
+    }
+    let max_count = lua.optional_integer(4, text.len() as isize + 1) as i32;
+    let is_anchored = pattern.first() == Some(&b'^');
+    let mut matcher = Matcher::new(text, &pattern[usize::from(is_anchored)..]);
+    let mut out = Buffer::new(lua);
+    let (mut at, mut count) = (0, 0);
+    while count < max_count {
+        let end = match_or_raise(lua, matcher.match_at(at));
+        if let Some(end) = end {
+            count += 1;
+            put_replacement(lua, &mut out, &matcher, text, (at, end));
+        }
+        match end {
+            Some(end) if end > at => at = end,
+            _ if at < text.len() => {
+                out.put_byte(text[at]);
+                at += 1;
+            }
+            _ => break,
+        }
+        if is_anchored {
+            break;
+        }
+    }
+    out.put(&text[at..]);
+    out.push_string();
+    lua.push_number(count.into());
+    2
+}
+
+/// Appends what stands for one match.
+fn put_replacement(
+    lua: Lua,
+    out: &mut Buffer,
+    matcher: &Matcher<'_>,
+    text: &[u8],
+    whole: (usize, usize),
+) {
+    match lua.kind(3) {
+        Kind::Function => {
+            lua.push_value(3);
+            let count = push_captures(lua, matcher, text, Some(whole));
+            lua.call(count, 1);
+        }
+        Kind::Table => {
+            push_capture(lua, matcher, text, 0, whole);
+            lua.get(3);
+        }
+        _ => return put_template(lua, out, matcher, text, whole),
+    }
+    if !lua.is_true(-1) {
+        out.put(&text[whole.0..whole.1]);
+    } else if matches!(lua.kind(-1), Kind::String | Kind::Number) {
+        out.put(lua.bytes(-1).unwrap_or_default());
+    } else {
+        let name = lua.kind(-1).name();
+        lua.push_where(1);
+        lua.push_bytes(b"invalid replacement value (a ");
+        lua.push_bytes(name.as_bytes());
+        lua.push_bytes(b")");
+        lua.concat(4);
+        lua.raise();
+    }
+    lua.pop(1);
+}
+
+/// A text in which `%0` to `%9` stand for captures.
+fn put_template(
+    lua: Lua,
+    out: &mut Buffer,
+    matcher: &Matcher<'_>,
+    text: &[u8],
+    whole: (usize, usize),
+) {
+    let template = lua.bytes(3).unwrap_or_default();
+    let mut rest = template;
+    while let Some(at) = memchr::memchr(b'%', rest) {
+        out.put(&rest[..at]);
+        match rest.get(at + 1).copied().unwrap_or(0) {
+            b'0' => out.put(&text[whole.0..whole.1]),
+            digit @ b'1'..=b'9' => {
+                push_capture(lua, matcher, text, usize::from(digit - b'1'), whole);
+                out.put(lua.bytes(-1).unwrap_or_default());
+                lua.pop(1);
+            }
+            other => out.put_byte(other),
+        }
+        rest = rest.get(at + 2..).unwrap_or_default();
+    }
+    out.put(rest);
+}
+
+extern "C-unwind" fn repeat(lua: Lua) -> i32 {
+    let text = lua.check_bytes(1);
+    let count = lua.check_integer(2) as i32;
+    let mut out = Buffer::new(lua);
+    if count > 0 {
+        out.put(text);
+        out.fill(text.len(), text.len() * count as usize);
+    }
+    out.push_string();
+    1
+}

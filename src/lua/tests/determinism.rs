@@ -1,0 +1,138 @@
+//! Equal inputs give equal results, whatever ran before and wherever.
+
+use std::thread;
+
+use super::*;
+
+/// Things that differ from run to run in a usual Lua: the addresses of tables, the order of keys that
+/// are tables or functions, random numbers, used memory, and how far it goes.
+const PROBE: &str = "
+    local t, found = {}, {tostring({}), tostring(print_or_nil == nil), collectgarbage('count') .. ''}
+    for i = 1, 20 do t[{}] = i t[function() end] = -i t['k' .. i] = i * 100 end
+    for _, value in pairs(t) do found[#found + 1] = value end
+    found[#found + 1] = tostring(math.random())
+    found[#found + 1] = tostring(2 ^ 0.5 * math.sin(1) * math.exp(1.1))
+    for i = 1, 100 do redis.call('echo', tostring({}), i / 3) end
+    return found";
+
+fn run_probe() -> (Vec<u8>, Vec<String>) {
+    let mut server = MockServer::default();
+    let script = PROBE.replace("print_or_nil", "KEYS[3]");
+    let reply = server.eval(script.as_bytes());
+    assert!(reply.starts_with(b"*"), "{}", reply.escape_ascii());
+    (reply, server.calls)
+}
+
+#[test]
+fn results_do_not_depend_on_earlier_scripts() {
+    let first = run_probe();
+    eval("KEYS[1] = {} for i = 1, 1e5 do ARGV[i] = {} end");
+    eval("getmetatable(''), x = 1, 2");
+    eval("pcall(string.rep, 'x', 1e8)");
+    eval("pcall(string.rep, 'x', 1e10)");
+    assert_eq!(run_probe(), first);
+    // Where it is not compiled anew, neither.
+    for at in 0..2000 {
+        eval(&format!("return {at}"));
+    }
+    assert_eq!(run_probe(), first);
+}
+
+#[test]
+fn results_do_not_depend_on_the_thread() {
+    let expected = run_probe();
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                for _ in 0..50 {
+                    assert_eq!(run_probe(), expected);
+                }
+            });
+        }
+    });
+}
+
+/// The first script stays in its engine until the second has run in another.
+#[test]
+fn scripts_run_in_parallel_with_equal_results() {
+    struct ConcurrentProbe(Option<(Vec<u8>, Vec<String>)>);
+    impl Server for ConcurrentProbe {
+        fn call(&mut self, _: Args<'_>, _: Protocol) -> Reply<'static> {
+            self.0 = Some(thread::spawn(run_probe).join().unwrap());
+            Reply::Ok
+        }
+
+        fn may_call(&mut self, _: Args<'_>) -> Result<bool, Error> {
+            Ok(true)
+        }
+
+        fn log(&mut self, _: u8, _: &[u8]) {}
+    }
+    let (script, mut server) = (b"return redis.call('ping')", ConcurrentProbe(None));
+    let input = Input {
+        keys: &[],
+        args: &[],
+        seed: 0,
+        protocol: Protocol::Resp2,
+        limits: Limits::default(),
+    };
+    run(&sha1(script), script, &input, &mut server);
+    assert_eq!(server.0, Some(run_probe()));
+}
+
+/// In a process of its own, where the system places everything elsewhere.
+#[test]
+fn results_do_not_depend_on_the_process() {
+    if is_child() {
+        let (reply, calls) = run_probe();
+        println!("found {} {}", reply.escape_ascii(), calls.join(" "));
+        return;
+    }
+    let (reply, calls) = run_probe();
+    let expected = format!("{} {}", reply.escape_ascii(), calls.join(" "));
+    let found = || run_in_child("results_do_not_depend_on_the_process");
+    assert_eq!([found(), found()], [expected.clone(), expected]);
+}
+
+#[test]
+fn limits_stop_a_script_at_the_same_point() {
+    // How far it gets is told by what it asked for.
+    let calls_made = |limits| {
+        let mut server = MockServer {
+            limits,
+            ..MockServer::default()
+        };
+        server.eval(
+            b"local t = {} for i = 1, 1e9 do t[i % 5000] = {('x'):rep(i % 1000)}
+              if i % 100 == 0 then pcall(redis.call, 'echo', i) end end",
+        );
+        server.calls.len()
+    };
+    let work = Limits {
+        work: 10_000_000,
+        ..Limits::default()
+    };
+    let memory = Limits {
+        memory_bytes: 2 * 1024 * 1024,
+        ..Limits::default()
+    };
+    for limits in [work, memory] {
+        let expected = calls_made(limits);
+        assert!(expected > 10, "{expected}");
+        eval("local t = {} for i = 1, 1e5 do t[i] = {} end");
+        assert_eq!(calls_made(limits), expected);
+    }
+}
+
+#[test]
+fn math_random_is_determined_by_the_seed() {
+    let numbers = |seed| {
+        let mut server = MockServer {
+            seed,
+            ..MockServer::default()
+        };
+        server.eval(b"return {math.random(1e9), math.random(1e9)}")
+    };
+    assert_eq!(numbers(7), numbers(7));
+    assert_ne!(numbers(7), numbers(8));
+}

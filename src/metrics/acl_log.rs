@@ -1,0 +1,122 @@
+//! What users were refused: `ACL LOG`.
+
+use std::collections::VecDeque;
+
+/// Within how many ms a refusal that is like an earlier one only counts, as Redis.
+const MERGE_WINDOW_MS: u64 = 60_000;
+
+/// Among how many of the newest such a one is looked for, as Redis.
+const MERGE_SCAN_ENTRIES: usize = 10;
+
+/// Bytes that are kept of a key, a channel, or a name.
+const OBJECT_BYTES_MAX: usize = 1024;
+
+/// Something that was refused, and how often.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AclLogEntry {
+    pub id: u64,
+    pub count: u64,
+    /// `command`, `key`, `channel` or `auth`.
+    pub reason: &'static str,
+    /// `toplevel`, `multi` or `lua`.
+    pub context: &'static str,
+    /// The command, key or channel.
+    pub object: Vec<u8>,
+    pub user: Vec<u8>,
+    /// The last client that it happened to, as `CLIENT LIST` shows it.
+    pub client: String,
+    /// When it happened first and last, Unix ms.
+    pub first_ms: u64,
+    pub last_ms: u64,
+}
+
+impl AclLogEntry {
+    /// Whether both tell of one thing.
+    pub fn can_merge(&self, other: &AclLogEntry) -> bool {
+        self.last_ms.abs_diff(other.last_ms) <= MERGE_WINDOW_MS
+            && (self.reason, self.context) == (other.reason, other.context)
+            && (&self.object, &self.user) == (&other.object, &other.user)
+    }
+
+    /// Counts one that is like this.
+    pub fn merge(&mut self, other: AclLogEntry) {
+        self.count += other.count;
+        self.first_ms = self.first_ms.min(other.first_ms);
+        if other.last_ms >= self.last_ms {
+            (self.client, self.last_ms) = (other.client, other.last_ms);
+        }
+    }
+}
+
+/// One core's refusals, bounded.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct AclLog {
+    entries: VecDeque<AclLogEntry>,
+    logged: u64,
+}
+
+impl AclLog {
+    /// Keeps a refusal, whose id is made of its number and `core` of `cores`; at most `len_max` stay.
+    pub fn push(&mut self, mut entry: AclLogEntry, core: usize, cores: usize, len_max: usize) {
+        entry.object.truncate(OBJECT_BYTES_MAX);
+        entry.user.truncate(OBJECT_BYTES_MAX);
+        let mut newest = self.entries.iter().take(MERGE_SCAN_ENTRIES);
+        let existing = newest.position(|one| one.can_merge(&entry));
+        let entry = match existing.and_then(|at| self.entries.remove(at)) {
+            Some(mut existing) => {
+                existing.merge(entry);
+                existing
+            }
+            None => {
+                entry.id = self.logged * cores as u64 + core as u64;
+                self.logged += 1;
+                entry
+            }
+        };
+        self.entries.push_front(entry);
+        self.entries.truncate(len_max);
+    }
+
+    /// The entries, newest first.
+    pub fn entries(&self) -> impl Iterator<Item = &AclLogEntry> {
+        self.entries.iter()
+    }
+
+    pub fn clear(&mut self) {
+        self.entries.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_denials_are_merged_and_the_log_is_bounded() {
+        let mut log = AclLog::default();
+        let entry = |object: &str, at_ms| AclLogEntry {
+            id: 0,
+            count: 1,
+            reason: "key",
+            context: "toplevel",
+            object: object.into(),
+            user: b"alice".to_vec(),
+            client: format!("at {at_ms}"),
+            first_ms: at_ms,
+            last_ms: at_ms,
+        };
+        for (object, at_ms) in [("a", 1), ("b", 2), ("a", 3), ("a", 70_000), ("c", 70_001)] {
+            log.push(entry(object, at_ms), 1, 2, 3);
+        }
+        let retained = log.entries().map(|one| (one.id, one.count, one.first_ms));
+        assert_eq!(
+            retained.collect::<Vec<_>>(),
+            [(7, 1, 70_001), (5, 1, 70_000), (1, 2, 1)]
+        );
+        assert_eq!(log.entries().last().unwrap().client, "at 3");
+        log.push(entry(&"x".repeat(5000), 70_002), 0, 2, 3);
+        assert_eq!(log.entries().next().unwrap().object.len(), OBJECT_BYTES_MAX);
+        log.clear();
+        assert_eq!(log.entries().count(), 0);
+    }
+}

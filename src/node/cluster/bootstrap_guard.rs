@@ -1,0 +1,52 @@
+//! Keeps the empty nodes of a group that has lost all its disks from bootstrapping a second cluster with all slots.
+//!
+//! They remember nothing, so only the other groups can tell them. Those *claim* the addresses of a silent group's members
+//! about ten times a second (`node/groups/gossip.rs`).
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use crate::clock;
+use crate::limits::{CLAIM_LISTEN_MS, CLAIM_VALID_MS, RECENT_BOOTSTRAP_MS};
+use crate::rt;
+
+/// What a node that has started has heard of claims. Times are on the steady clock.
+pub struct BootstrapGuard {
+    started_ms: u64,
+    claimed_ms: Cell<Option<u64>>,
+}
+
+impl Default for BootstrapGuard {
+    fn default() -> Self {
+        BootstrapGuard {
+            started_ms: clock::monotonic_ms(),
+            claimed_ms: Cell::new(None),
+        }
+    }
+}
+
+impl BootstrapGuard {
+    /// Notes a claim. Returns whether it is news.
+    pub fn record_claim(&self) -> bool {
+        let was_claimed = self.is_claimed();
+        self.claimed_ms.set(Some(clock::monotonic_ms()));
+        !was_claimed
+    }
+
+    fn is_claimed(&self) -> bool {
+        let is_valid = |at_ms: u64| clock::monotonic_ms() < at_ms + CLAIM_VALID_MS;
+        self.claimed_ms.get().is_some_and(is_valid)
+    }
+
+    /// Whether a cluster that this node has bootstrapped is young enough to give way to a claim.
+    pub fn is_recent(&self) -> bool {
+        clock::monotonic_ms() < self.started_ms + RECENT_BOOTSTRAP_MS
+    }
+
+    /// Whether this node may bootstrap a cluster. It first listens for long enough to hear a claim.
+    pub async fn may_bootstrap(&self) -> bool {
+        let left_ms = (self.started_ms + CLAIM_LISTEN_MS).saturating_sub(clock::monotonic_ms());
+        rt::sleep(Duration::from_millis(left_ms)).await;
+        !self.is_claimed()
+    }
+}

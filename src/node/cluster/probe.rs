@@ -1,0 +1,73 @@
+//! Asks the members of a cluster, by their addresses, whether they are there: for a node that does not run.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::address::NodeAddress;
+use crate::raft::{CallError, Member, Transport};
+use crate::rt::{self, net};
+
+use super::membership_rpc::{HELLO, LOG_END};
+pub use super::membership_rpc::{HelloResponse, LogEnd};
+use super::{membership_rpc, rpc};
+
+/// For how long a member is asked that does not answer, and the pause between.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Where a member's log ends, and whether it votes.
+///
+/// # Errors
+/// Why it counts as gone: nobody answers there, or another node does.
+pub async fn log_end_of(transport: &Transport, member: &Member) -> Result<LogEnd, String> {
+    let address: NodeAddress = member.address.parse()?;
+    let started = Instant::now();
+    loop {
+        let result =
+            net::with_timeout(PROBE_TIMEOUT, query_log_end(transport, member.id, &address)).await;
+        let reason = match result {
+            Some(Ok(response)) => return response,
+            Some(Err(error)) => error.to_string(),
+            None => "no answer".to_string(),
+        };
+        if started.elapsed() > PROBE_TIMEOUT {
+            return Err(reason);
+        }
+        rt::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn query_log_end(
+    transport: &Transport,
+    id: u64,
+    address: &NodeAddress,
+) -> Result<Result<LogEnd, String>, CallError> {
+    if hello(transport, address).await?.node_id != id {
+        return Ok(Err(
+            "a different node, started without data, has this address".to_string(),
+        ));
+    }
+    let end = transport.call(address, Bytes::from_static(&[LOG_END]));
+    let end = end.await?;
+    let end = rpc::parse_ok(&end).and_then(membership_rpc::decode_log_end);
+    end.map(Ok).ok_or_else(invalid_response)
+}
+
+/// Who the node at an address is.
+///
+/// # Errors
+/// None answers.
+pub async fn hello(
+    transport: &Transport,
+    address: &NodeAddress,
+) -> Result<HelloResponse, CallError> {
+    let response = transport
+        .call(address, Bytes::from_static(&[HELLO]))
+        .await?;
+    membership_rpc::decode_hello(&response).ok_or_else(invalid_response)
+}
+
+fn invalid_response() -> CallError {
+    CallError::Refused("unexpected reply".to_string())
+}

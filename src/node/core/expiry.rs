@@ -1,0 +1,90 @@
+//! When this core proposes the removal of expired keys.
+//!
+//! Expiry is a write. Each shard of the leader looks about ten times a second which keys are due, and
+//! proposes their removal, one batch after the other until nothing is due. Reads take a key for absent from
+//! the moment it is due.
+
+use crate::limits::{EXPIRE_SCAN_KEYS, EXPIRE_SCAN_KEYS_MAX};
+
+/// How far that is.
+#[derive(Debug, Default)]
+pub(in crate::node) struct ActiveExpiry {
+    /// It is time to look, or the last look found some.
+    due: bool,
+    /// None is to be proposed (`DEBUG SET-ACTIVE-EXPIRE 0`).
+    pub is_disabled: bool,
+    /// The core's batch that holds the last ones, until it was delivered or refused.
+    in_flight: Option<u64>,
+    /// The core's count of commands at the last look.
+    commands: u64,
+    /// The last look used up its budget.
+    has_backlog: bool,
+}
+
+impl ActiveExpiry {
+    /// It is time to look for expired keys.
+    pub fn schedule_scan(&mut self) {
+        self.due = true;
+    }
+
+    /// Whether to propose some now.
+    #[inline]
+    pub fn is_due(&self) -> bool {
+        self.due && self.in_flight.is_none() && !self.is_disabled
+    }
+
+    /// How many keys this look may examine, given the core's count of `commands`. With a backlog it grows with
+    /// the commands since the last look, so that expiry keeps pace with writes that set a TTL.
+    pub fn budget(&mut self, commands: u64) -> usize {
+        let since = commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
+        match self.has_backlog {
+            true => (EXPIRE_SCAN_KEYS + 2 * since as usize).min(EXPIRE_SCAN_KEYS_MAX),
+            false => EXPIRE_SCAN_KEYS,
+        }
+    }
+
+    /// Some went into the core's batch of this number, or none; there may be `more`.
+    pub fn proposed(&mut self, batch: Option<u64>, more: bool) {
+        (self.due, self.has_backlog) = (more, more);
+        self.in_flight = batch;
+    }
+
+    /// A batch of this core was delivered, or refused.
+    #[inline]
+    pub fn on_batch_done(&mut self, batch: u64) {
+        if self.in_flight.is_some_and(|last| last <= batch) {
+            self.in_flight = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_grows_with_the_load() {
+        let mut expiry = ActiveExpiry::default();
+        assert_eq!(expiry.budget(500), EXPIRE_SCAN_KEYS, "no backlog");
+        expiry.proposed(Some(1), true);
+        assert_eq!(expiry.budget(1500), EXPIRE_SCAN_KEYS + 2000);
+        assert_eq!(expiry.budget(1_000_000), EXPIRE_SCAN_KEYS_MAX);
+        assert_eq!(expiry.budget(0), EXPIRE_SCAN_KEYS, "after CONFIG RESETSTAT");
+    }
+
+    #[test]
+    fn one_batch_at_a_time_until_nothing_is_due() {
+        let mut expiry = ActiveExpiry::default();
+        assert!(!expiry.is_due());
+        expiry.schedule_scan();
+        assert!(expiry.is_due());
+        expiry.proposed(Some(7), true);
+        expiry.on_batch_done(6);
+        assert!(!expiry.is_due(), "the one before");
+        expiry.on_batch_done(8);
+        assert!(expiry.is_due(), "there may be more");
+        expiry.proposed(Some(9), false);
+        expiry.on_batch_done(9);
+        assert!(!expiry.is_due());
+    }
+}

@@ -1,0 +1,112 @@
+//! One core's state for partitioning.
+
+use std::collections::HashSet;
+
+use crate::catalog::Catalog;
+use crate::command::{Route, Sha, Spec};
+use crate::node::groups::Routes;
+use crate::node::groups::usage::{CoreUses, Usage, Use};
+use crate::session::Session;
+use crate::shard::Forward;
+use crate::slot::SlotRange;
+
+/// New scripts that a core remembers until its catalog has them.
+const NEW_SCRIPTS_MAX: usize = 16;
+
+#[derive(Default)]
+pub struct RoutingState {
+    /// The slots that this node's group serves; `None` in a cluster of one group.
+    pub slots: Option<SlotRange>,
+    /// How often they have changed. 0: the cluster has had one group ever since this node started.
+    pub slot_changes: u32,
+    /// They have changed, and clients may be waiting for keys outside them.
+    pub slots_changed: bool,
+    pub routes: Routes,
+    /// Commands for other groups, which go to the Raft core at the end of the turn.
+    pub forwards: Vec<Forward>,
+    pub usage: Usage,
+    uses: CoreUses,
+    /// Scripts of this core's clients that are on their way into the catalog.
+    new_scripts: Vec<(Sha, Vec<u8>)>,
+    /// The scripts that this core has sent to each group since the catalog last changed.
+    sent_scripts: HashSet<(u16, Sha)>,
+    revision: u64,
+}
+
+impl RoutingState {
+    pub fn new(usage: Usage) -> RoutingState {
+        RoutingState {
+            usage,
+            ..RoutingState::default()
+        }
+    }
+
+    /// The catalog is this from now on. Returns whether the group's slots have changed.
+    pub fn on_catalog_change(&mut self, catalog: &Catalog) -> bool {
+        let slots = catalog.is_partitioned().then(|| catalog.slots());
+        let before = std::mem::replace(&mut self.slots, slots);
+        // It may have been `SCRIPT FLUSH`.
+        let has_new_revision =
+            std::mem::replace(&mut self.revision, catalog.revision()) != self.revision;
+        self.new_scripts
+            .retain(|(sha, _)| !has_new_revision && catalog.script(sha.as_bytes()).is_none());
+        self.sent_scripts.clear();
+        let slots_changed = before.unwrap_or_default() != catalog.slots();
+        self.slot_changes += u32::from(before != slots);
+        self.slots_changed |= slots_changed;
+        slots_changed
+    }
+
+    /// Counts a command that a partitioned cluster would refuse.
+    #[inline]
+    pub fn record_cross_slot(&mut self, name: &'static str) {
+        self.uses.record(Use::CrossSlot, name, &self.usage);
+    }
+
+    /// Counts a command that a split would change, unless it comes from one of quorate's own tools.
+    #[cold]
+    pub fn record_use(&mut self, kind: Use, name: &'static str, session: &Session) {
+        if !session.is_tool() {
+            self.uses.record(kind, name, &self.usage);
+        }
+    }
+
+    /// Counts a command if it covers all keys of this node's group. `DBSIZE` is exempt, since monitoring sends it.
+    #[inline]
+    pub fn record_if_per_group(&mut self, spec: &Spec, session: &Session) {
+        if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_))
+            && matches!(
+                spec.name,
+                "scan" | "keys" | "randomkey" | "flushdb" | "flushall"
+            )
+        {
+            self.record_use(Use::PerGroup, spec.name, session);
+        }
+    }
+
+    pub fn report_uses(&mut self) {
+        self.uses.report(&self.usage);
+    }
+
+    /// Remembers a script that the catalog does not have yet. Returns whether it is new here.
+    pub fn remember_script(&mut self, sha: Sha, body: &[u8]) -> bool {
+        let is_new = self.new_scripts.iter().all(|(known, _)| *known != sha);
+        if is_new {
+            self.new_scripts.truncate(NEW_SCRIPTS_MAX - 1);
+            self.new_scripts.insert(0, (sha, body.to_vec()));
+        }
+        is_new
+    }
+
+    /// The body of a script that `EVAL` has brought to this node, unless it was sent to the group of `slot` before.
+    pub fn script_to_send(&mut self, catalog: &Catalog, sha: Sha, slot: u16) -> Option<Vec<u8>> {
+        let body = match catalog.script(sha.as_bytes()) {
+            Some(script) => Some(script.body).filter(|_| !script.is_loaded)?,
+            None => &self.new_scripts.iter().find(|(known, _)| *known == sha)?.1,
+        };
+        let group = self.routes.of(slot).map_or(0, |(group, _)| group);
+        self.sent_scripts
+            .insert((group, sha))
+            .then(|| body.to_vec())
+    }
+}

@@ -1,0 +1,249 @@
+//! What a leader does after a split. Each step follows from the log and the membership, so the next leader continues.
+//!
+//! 1. The split is decided (`decision.rs`).
+//! 2. The old group removes the nodes that it has named. Until then it keeps the log for them.
+//! 3. Once the new group serves, each side drops the other's keys.
+//! 4. A bootstrap with several groups splits off the next one.
+//!
+//! After a forced recovery, a leader also cedes slots to any group that it has not heard of before.
+
+use std::cmp::Reverse;
+use std::rc::Rc;
+
+use crate::catalog::{Catalog, Handover, version};
+use crate::command::handover::{CEDE, GIVE};
+use crate::limits::SPLIT_WAIT_MS;
+use crate::raft::{ChangeError, Destination, MemberState};
+use crate::rt;
+
+use super::{Groups, TaskLock};
+
+/// What is to be done next.
+#[derive(Clone, Copy)]
+enum Step {
+    RequestSlots(Handover, u16),
+    Abort(Handover),
+    Remove(Destination),
+    /// With the end of this group's slots.
+    Drop(u16),
+    FormNextGroup,
+    Cede(Handover),
+}
+
+impl Groups {
+    /// About ten times a second, and after a change of the catalog.
+    pub(super) fn maintain(self: &Rc<Self>) {
+        let catalog = self.catalog();
+        if let Some((handover, parent)) = self.awaited_split() {
+            if self.leads() || !self.group().has_quorum() {
+                let lock = if self.leads() {
+                    &self.maintenance
+                } else {
+                    &self.inquiry
+                };
+                self.spawn_step(Step::RequestSlots(handover, parent), lock);
+            }
+            return;
+        }
+        if !self.leads() || catalog.slots().start != self.group().id() {
+            return;
+        }
+        self.mirror_if_stale();
+        if let Some(owner) = self.other_owner(&catalog) {
+            self.spawn_step(Step::Cede(owner), &self.inquiry);
+        } else if let Some(step) = self.next_step(&catalog) {
+            self.spawn_step(step, &self.maintenance);
+        }
+    }
+
+    /// A group that has slots which this one's log still gives to it.
+    fn other_owner(&self, catalog: &Catalog) -> Option<Handover> {
+        let (map, slots) = (self.cluster.map.borrow(), catalog.slots());
+        let next = map.decided().find(|one| one.group > slots.start)?;
+        // A log of epoch 0 has not been recovered, so it lacks no split.
+        let may_lack = catalog.version() >= version::THIRD && self.group().epoch() > 0;
+        (may_lack && next.group < slots.end).then_some(next)
+    }
+
+    fn next_step(&self, catalog: &Catalog) -> Option<Step> {
+        if let Some(handover) = catalog.undecided() {
+            return self.is_overdue(handover).then_some(Step::Abort(handover));
+        }
+        let has_had_leader = |id: u16| self.cluster.map.borrow().has_had_leader(id);
+        if let Some(to @ Destination { group, epoch }) = self.group().split_in_progress() {
+            let is_decided = |epoch| catalog.decision(Handover { group, epoch }).is_some();
+            return epoch
+                .map_or(has_had_leader(group), is_decided)
+                .then_some(Step::Remove(to));
+        }
+        match catalog.has_unowned_keys() {
+            true => (catalog.released_to().is_none_or(has_had_leader))
+                .then_some(Step::Drop(catalog.slots().end)),
+            false => (catalog.planned_groups() > 1).then_some(Step::FormNextGroup),
+        }
+    }
+
+    /// Starts a step, unless another has the `lock`.
+    fn spawn_step(self: &Rc<Self>, step: Step, lock: &TaskLock) {
+        let Some(guard) = lock.try_lock() else {
+            return;
+        };
+        let groups = self.clone();
+        rt::spawn(async move {
+            let result = match step {
+                Step::RequestSlots(handover, parent) => {
+                    groups.request_slots(handover, parent).await
+                }
+                Step::Abort(handover) => {
+                    groups
+                        .abort(handover, "because the new group has not started")
+                        .await
+                }
+                Step::Remove(to) => groups.remove_leaving(to).await,
+                Step::Drop(end) => groups.drop_unowned(end).await,
+                Step::FormNextGroup => groups.form_next_group().await,
+                Step::Cede(owner) => groups.cede(owner).await,
+            };
+            if let Err(reason) = result {
+                tracing::debug!("partitioning will be continued: {reason}");
+            }
+            drop(guard);
+        });
+    }
+
+    async fn remove_leaving(&self, to: Destination) -> Result<(), ChangeError> {
+        for one in self.group().state().members {
+            if one.leaves_for.is_some() && self.group().split_in_progress() == Some(to) {
+                self.group().remove(one.member.id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn cede(&self, owner: Handover) -> Result<(), ChangeError> {
+        // This node may only have yet to replay the split: then it is given already, or there is nothing to cede.
+        if self.step(GIVE, owner, &[]).await? || !self.step(CEDE, owner, &[]).await? {
+            return Ok(());
+        }
+        let group = owner.group;
+        tracing::error!(
+            "group {group} has the slots from {group} on, by a split that this group's recovery did not know of: \
+             what was written to them here since is dropped"
+        );
+        self.wait_until(SPLIT_WAIT_MS, || {
+            !self.catalog.borrow().slots().contains(group)
+        })
+        .await;
+        Ok(())
+    }
+
+    /// Step 4.
+    async fn form_next_group(self: &Rc<Self>) -> Result<(), ChangeError> {
+        let (catalog, state) = (self.catalog(), self.group().state());
+        let planned = catalog.planned_groups();
+        let members: Vec<&MemberState> = state
+            .members
+            .iter()
+            .filter(|one| !one.member.is_witness)
+            .collect();
+        if members
+            .iter()
+            .any(|one| one.leaves_for.is_some() || !one.is_reachable)
+        {
+            return Err(ChangeError::Timeout(
+                "a node is unreachable, or is leaving".into(),
+            ));
+        }
+        let ids = choose(&members, state.node_id, members.len() / planned);
+        if ids.is_empty() {
+            return Err(ChangeError::Timeout(format!(
+                "too few nodes for {planned} groups"
+            )));
+        }
+        for id in &ids {
+            self.group().demote(*id).await?;
+        }
+        let slot = usize::from(catalog.slots().end) * (planned - 1) / planned;
+        self.split_off(ids, Some(slot as u16), true).await
+    }
+}
+
+/// Chooses `count` members for a new group, in as many zones as possible, from the zones that have the most. Learners
+/// come first: an earlier attempt has chosen them.
+fn choose(members: &[&MemberState], leader: u64, count: usize) -> Vec<u64> {
+    let in_zone = |of: &MemberState, among: &[&MemberState]| {
+        among
+            .iter()
+            .filter(|one| one.member.zone == of.member.zone)
+            .count()
+    };
+    let (mut remaining, mut chosen) = (members.to_vec(), Vec::new());
+    while chosen.len() < count {
+        let candidates = remaining
+            .iter()
+            .enumerate()
+            .filter(|(_, one)| one.member.id != leader);
+        let rank = |(_, one): &(usize, &&MemberState)| {
+            (
+                one.is_voter,
+                in_zone(one, &chosen),
+                Reverse(in_zone(one, &remaining)),
+            )
+        };
+        let Some((at, _)) = candidates.min_by_key(rank) else {
+            break;
+        };
+        chosen.push(remaining.remove(at));
+    }
+    chosen.iter().map(|one| one.member.id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Member;
+
+    #[test]
+    fn every_group_of_a_bootstrap_is_spread_over_the_zones() {
+        for (zones, expected) in [
+            ("aaabbbccc", ["abc"; 3]),
+            ("aaaaabbbb", ["aab", "aab", "abb"]),
+            ("aaaaaabbb", ["aab"; 3]),
+        ] {
+            let member = |(id, zone): (u64, char)| MemberState {
+                member: Member {
+                    zone: zone.into(),
+                    ..Member::new(id, "")
+                },
+                is_voter: true,
+                leaves_for: None,
+                matched_index: None,
+                last_contact_ms: None,
+                is_reachable: true,
+            };
+            let all: Vec<MemberState> = (0..).zip(zones.chars()).map(member).collect();
+            let mut remaining: Vec<&MemberState> = all.iter().collect();
+            let mut groups = Vec::new();
+            for _ in 0..2 {
+                let ids = choose(&remaining, 0, 3);
+                groups.push(
+                    remaining
+                        .extract_if(.., |one| ids.contains(&one.member.id))
+                        .collect(),
+                );
+            }
+            groups.push(remaining);
+            let zones_of = |group: Vec<&MemberState>| {
+                group
+                    .iter()
+                    .map(|one| &one.member.zone[..])
+                    .collect::<String>()
+            };
+            assert_eq!(
+                groups.into_iter().map(zones_of).collect::<Vec<_>>(),
+                expected,
+                "{zones}"
+            );
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! `PUBLISH` replies that wait for the subscriber counts of other cores and nodes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::channel::oneshot;
+
+use super::published::each_command;
+
+/// Who wants to know.
+pub enum Publisher {
+    /// A connection of this core, and the place of its reply.
+    Client { id: u64, seq: u32 },
+    /// Another node, and the message's place in what it sent.
+    Peer { batch: Rc<PeerBatch>, index: usize },
+}
+
+struct PendingPublish {
+    publisher: Publisher,
+    receivers: u64,
+    /// Cores, and the other nodes as one, that have not said it.
+    missing: usize,
+}
+
+/// What one core waits for.
+#[derive(Default)]
+pub(super) struct PendingPublishes {
+    last: u64,
+    messages: HashMap<u64, PendingPublish>,
+}
+
+impl PendingPublishes {
+    /// The number of the next message.
+    pub fn next(&self) -> u64 {
+        self.last + 1
+    }
+
+    /// The next message was heard by so many here, and `missing` others are asked.
+    pub fn register(&mut self, publisher: Publisher, receivers: u64, missing: usize) {
+        self.last += 1;
+        let pending = PendingPublish {
+            publisher,
+            receivers,
+            missing,
+        };
+        self.messages.insert(self.last, pending);
+    }
+
+    /// Takes a count. With the last one of a message, gives back who asked, and how many heard it.
+    pub fn add_count(&mut self, number: u64, count: u64) -> Option<(Publisher, u64)> {
+        let pending = self.messages.get_mut(&number)?;
+        pending.receivers += count;
+        pending.missing -= 1;
+        if pending.missing > 0 {
+            return None;
+        }
+        let pending = self.messages.remove(&number)?;
+        Some((pending.publisher, pending.receivers))
+    }
+}
+
+/// Messages that came from another node at a time. It is answered once each was counted: a u32 for
+/// each, little-endian.
+pub struct PeerBatch {
+    counts: RefCell<Vec<u64>>,
+    missing: Cell<usize>,
+    response: Cell<Option<oneshot::Sender<Bytes>>>,
+}
+
+impl PeerBatch {
+    /// How many messages there are in `commands`; `None` where there is none, or they are cut.
+    pub fn messages_in(commands: &[u8]) -> Option<usize> {
+        let mut count = 0;
+        let is_valid = each_command(commands, |_, _| count += 1);
+        (is_valid && count > 0).then_some(count)
+    }
+
+    pub fn new(messages: usize, response: oneshot::Sender<Bytes>) -> Rc<PeerBatch> {
+        Rc::new(PeerBatch {
+            counts: RefCell::new(vec![0; messages]),
+            missing: Cell::new(messages),
+            response: Cell::new(Some(response)),
+        })
+    }
+
+    /// So many here heard the message at this place.
+    pub fn set_count(&self, index: usize, count: u64) {
+        if let Some(receivers) = self.counts.borrow_mut().get_mut(index) {
+            *receivers = count;
+        }
+        self.missing.set(self.missing.get() - 1);
+        if self.missing.get() == 0
+            && let Some(response) = self.response.take()
+        {
+            let mut bytes = BytesMut::new();
+            for count in self.counts.borrow().iter() {
+                bytes.put_u32_le(u32::try_from(*count).unwrap_or(u32::MAX));
+            }
+            // Who asked may have given up.
+            let _ = response.send(bytes.freeze());
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The first byte of the answer to a call between nodes, for the two outcomes that every kind of call has.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+/// Success; the result follows.
+pub const OK: u8 = 0;
+
+/// Failure; the reason follows as text.
+pub const ERROR: u8 = 3;
+
+/// A successful answer without a result.
+pub fn ok() -> Bytes {
+    Bytes::from_static(&[OK])
+}
+
+/// The result in a successful answer.
+pub fn parse_ok(response: &[u8]) -> Option<&[u8]> {
+    response.strip_prefix(&[OK])
+}
+
+/// A failure with its reason.
+pub fn error(reason: &str) -> Bytes {
+    let mut response = BytesMut::with_capacity(1 + reason.len());
+    response.put_u8(ERROR);
+    response.put_slice(reason.as_bytes());
+    response.freeze()
+}
+
+/// The reason in a failure.
+pub fn parse_error(response: &[u8]) -> Option<String> {
+    let reason = response.strip_prefix(&[ERROR])?;
+    Some(String::from_utf8_lossy(reason).into_owned())
+}

@@ -1,0 +1,192 @@
+//! Reads by rounds, where an old answer comes late.
+
+use std::time::{Duration, Instant};
+
+use openraft::AsyncRuntime;
+
+use super::lan::LinkFaults;
+use super::nodes::{Cluster, LEASE, Node, payloads, propose, until};
+use crate::error::Unavailable;
+use crate::raft::runtime::Glommio;
+use crate::raft::types::{LeaderId, Vote};
+use crate::raft::{CurrentVote, MemberProgress};
+
+/// A leader whose disk holds an entry back that both others have; one has said so, the other's
+/// answer is on its way for long.
+struct Scenario {
+    cluster: Cluster,
+    leader: u64,
+    acked: u64,
+    late: u64,
+    /// The entry that the disk holds back.
+    index: u64,
+}
+
+impl Scenario {
+    async fn set_up() -> Self {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader(|_| true).await;
+        let (acked, late) = match cluster.others(leader.id)[..] {
+            [acked, late] => (acked, late),
+            _ => unreachable!("three nodes"),
+        };
+        propose(leader, 0..5).await;
+        cluster.wait_converged(&payloads(0..5)).await;
+        // It goes on voting, and never campaigns.
+        late.group.prepare_shutdown().await;
+        cluster.lan.hold_responses(late.id, leader.id);
+        leader.log.stall();
+        let last = |node: &Node| node.log.records().last().map(|one| one.position.index);
+        let index = last(leader).expect("entries") + 1;
+        let payload = payloads(5..6).remove(0);
+        let proposed = leader.group.propose(5, payload, true);
+        proposed.expect("it leads");
+        let known = || {
+            let progress = leader.group.progress().unwrap_or_default();
+            let has = |member: &MemberProgress| member.id == acked.id && member.has(index);
+            progress.iter().any(has)
+        };
+        until(|| (known() && last(late) >= Some(index)).then_some(())).await;
+        let (leader, acked, late) = (leader.id, acked.id, late.id);
+        Scenario {
+            cluster,
+            leader,
+            acked,
+            late,
+            index,
+        }
+    }
+
+    /// Asks the leader for a read index. What comes of it is there later.
+    async fn start_read(&self) -> impl Future<Output = Result<u64, Unavailable>> {
+        let leader = self.cluster.node(self.leader).group.clone();
+        let read = Glommio::spawn(async move { leader.read_index().await });
+        // The round has begun.
+        Glommio::sleep(Duration::from_millis(5)).await;
+        async { read.await.expect("no panic") }
+    }
+
+    /// The leader's disk comes to an end with the entry, which completes its commit: the others are
+    /// told. Only then the late answer comes.
+    async fn commit_then_release_ack(&self) {
+        let leader = self.cluster.node(self.leader);
+        leader.log.resume();
+        until(|| (leader.group.applied_index() == Some(self.index)).then_some(())).await;
+        Glommio::sleep(Duration::from_millis(3)).await;
+        self.cluster
+            .lan
+            .set(self.late, self.leader, LinkFaults::default());
+    }
+}
+
+#[test]
+fn an_ack_from_before_a_new_election_confirms_no_read() {
+    Glommio::run(async {
+        let scenario = Scenario::set_up().await;
+        let cluster = &scenario.cluster;
+        cluster.lan.isolate(scenario.leader);
+        let new = cluster.leader(|id| id == scenario.acked).await;
+        propose(new, 6..7).await;
+
+        let read = scenario.start_read().await;
+        scenario.commit_then_release_ack().await;
+        // What has been acknowledged elsewhere is not in this node's log.
+        assert_eq!(read.await, Err(Unavailable::NoLeader));
+        cluster.lan.heal_all();
+        cluster.wait_converged(&payloads(0..7)).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_read_waits_for_an_ack_from_its_own_round() {
+    Glommio::run(async {
+        let scenario = Scenario::set_up().await;
+        let cluster = &scenario.cluster;
+        let delay = LEASE / 20;
+        let slow = LinkFaults {
+            delay,
+            ..LinkFaults::default()
+        };
+        cluster.lan.set(scenario.leader, scenario.acked, slow);
+        cluster.lan.cut_link(scenario.leader, scenario.late);
+
+        let started = Instant::now();
+        let read = scenario.start_read().await;
+        scenario.commit_then_release_ack().await;
+        let index = read.await.expect("one of the others answers");
+        assert!(index >= scenario.index - 1, "{index}");
+        assert!(started.elapsed() >= delay, "{:?}", started.elapsed());
+        cluster.lan.heal_all();
+        cluster.wait_converged(&payloads(0..6)).await;
+        cluster.stop().await;
+    });
+}
+
+/// A read of a group of three costs one question to one voter; none where the node that reads has said
+/// whom it follows. Neither counts where that is somebody else.
+#[test]
+fn a_read_queries_only_as_many_voters_as_needed() {
+    Glommio::run(async {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader(|_| true).await;
+        propose(leader, 0..3).await;
+        cluster.wait_converged(&payloads(0..3)).await;
+        let queries = || cluster.lan.served("follows");
+        let applied = leader.group.applied_index();
+        for count in 1..=5 {
+            assert_eq!(leader.group.read_index().await.ok(), applied);
+            assert_eq!(queries(), count);
+        }
+        let follower = cluster.others(leader.id)[0];
+        let vote = follower.group.current_vote().expect("it has voted");
+        let index = leader.group.read_index_for(Some((follower.id, vote)));
+        assert_eq!((index.await.ok(), queries()), (applied, 5));
+
+        let term = vote.term - 1;
+        let outdated = CurrentVote { term, ..vote };
+        for vote in [(follower.id, outdated), (leader.id, vote), (99, vote)] {
+            let before = queries();
+            let index = leader.group.read_index_for(Some(vote));
+            assert_eq!((index.await.ok(), queries()), (applied, before + 1));
+        }
+        cluster.stop().await;
+    });
+}
+
+/// What a round asks: nobody says that it follows a leader once it has voted for another one.
+#[test]
+fn a_voter_follows_one_leader_at_a_time() {
+    Glommio::run(async {
+        let cluster = Cluster::start().await;
+        let old = cluster.leader(|_| true).await;
+        propose(old, 0..3).await;
+        cluster.wait_converged(&payloads(0..3)).await;
+        let followers = |leader: CurrentVote| {
+            let leader_id = LeaderId {
+                term: leader.term,
+                node_id: leader.leader,
+            };
+            let committed = true;
+            let vote = Vote {
+                leader_id,
+                committed,
+            };
+            let others = cluster.others(old.id);
+            let followers = others.iter().filter(|one| one.group.follows(vote));
+            followers.count()
+        };
+        let old_vote = old.group.current_vote().expect("it leads");
+        assert_eq!(followers(old_vote), 2);
+        cluster.lan.isolate(old.id);
+        let new = cluster.leader(|id| id != old.id).await;
+        propose(new, 3..4).await;
+        let new_vote = new.group.current_vote().expect("it leads");
+        assert_eq!((followers(old_vote), followers(new_vote)), (0, 2));
+        cluster.lan.heal_all();
+        // What has been acknowledged elsewhere may be missing here.
+        assert!(old.group.read_index().await.is_err());
+        cluster.wait_converged(&payloads(0..4)).await;
+        cluster.stop().await;
+    });
+}

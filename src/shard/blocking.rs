@@ -1,0 +1,392 @@
+//! Commands that may wait, and those whose changes somebody waits for, at their places in the log.
+
+use std::sync::Arc;
+
+use crate::clock;
+use crate::command::{Context, Group, Rng, Route, mutation, replica_refusal};
+use crate::config::Durability;
+use crate::keyspace::Keyspace;
+use crate::metrics::Timing;
+use crate::resp::{Args, Reply, encode_error};
+use crate::value::Stream;
+use crate::version::Version;
+
+use super::delivery::{BatchOrigin, Caller, CommandId, WaiterId};
+use super::execute::{Command, ExecResources, Host, finish_command};
+use super::recording_host::RecordingHost;
+use super::waiting::{
+    DEMOTED, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason, WaitUpdate, Waiter,
+    WaiterPosition, WaiterStage,
+};
+use super::wakeup::unserved_reply;
+use super::worker::Shard;
+
+/// What a request asks for that may have to wait.
+struct BlockingRequest {
+    caller: Caller,
+    keys: Arc<[Key]>,
+    queue_name: Vec<u8>,
+    /// See [`WaiterPosition::min_idle_ms`].
+    min_idle_ms: Option<u64>,
+    /// 0: for ever.
+    timeout_ms: u64,
+    /// It is a write that came as a read: it asks whether it has to wait, and does not run.
+    is_probe: bool,
+}
+
+impl Shard {
+    /// Whether a command that is about to run may end somebody's wait. Writes of other types do so only where
+    /// they replace a stream, so they keep the fast path unless one of their keys holds one.
+    pub(super) fn may_end_waits(&mut self, command: &Command<'_>) -> bool {
+        let spec = command.spec;
+        if spec.may_serve_waiters() {
+            return true;
+        }
+        if !spec.writes() || !self.waiting.may_have_group_readers() {
+            return false;
+        }
+        let database = self.keyspace.db(command.head.db.into());
+        let mut may_remove_stream = false;
+        if let Some(args) = mutation::args(command.bytes, command.head, &mut self.spans) {
+            spec.each_key(args, |at| {
+                let entry = database.peek(args.get(at), 0);
+                may_remove_stream |= entry.is_some_and(|entry| {
+                    entry.read::<Stream>().is_some()
+                        && (spec.group != Group::Stream || entry.is_expired(command.now_ms))
+                });
+            });
+        }
+        may_remove_stream
+    }
+
+    /// Runs a command that may wait, or whose changes somebody may wait for.
+    #[cold]
+    pub(super) fn execute_with_waiters(
+        &mut self,
+        command: &Command<'_>,
+        others: &mut [Keyspace],
+        host: &mut impl Host,
+    ) {
+        let request = self.blocking_request(command);
+        let is_probe = request.as_ref().is_some_and(|request| request.is_probe);
+        let mut recorder = RecordingHost::new(host, request.is_some());
+        if !is_probe {
+            self.run_command(command, others, &mut recorder);
+        }
+        let waits = is_probe || recorder.has_to_wait();
+        let (reply, ready) = (recorder.reply, recorder.ready);
+        let waiter = command.caller.and_then(Caller::waiter);
+        let (position, held_reply) = match (waiter, request) {
+            (Some(id), _) if waits => self.keep_waiting(id, command, host),
+            (Some(id), _) => self.serve(id, command, reply, host),
+            (None, Some(request)) if waits => (self.start_wait(command, request, host), None),
+            (None, _) => (None, to_held_reply(command, reply)),
+        };
+        let update = WaitUpdate {
+            position,
+            ready,
+            hold: None,
+        };
+        self.wake_and_reply(waiter.unwrap_or(command.id), update, held_reply, host);
+    }
+
+    /// A write of a client does not run, since the cluster follows another server: it was taken before its node
+    /// had heard of that. A wait that it was proposed for ends.
+    #[cold]
+    pub(super) fn refuse(&mut self, command: &Command<'_>, host: &mut impl Host) {
+        let Some(caller) = command.caller else {
+            return;
+        };
+        if let Some(id) = caller.waiter() {
+            return self.cancel_retry(id, command, UnblockReason::Failed(DEMOTED), host);
+        }
+        let error = replica_refusal(command.spec, self.catalog.version());
+        host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
+    }
+
+    /// The command that was proposed for a waiter does not run, and its wait ends.
+    pub(super) fn cancel_retry(
+        &mut self,
+        id: WaiterId,
+        command: &Command<'_>,
+        reason: UnblockReason,
+        host: &mut impl Host,
+    ) {
+        if let Some(waiter) = self.waiting.waiters.get_mut(id) {
+            waiter.unblock_reason.get_or_insert(reason);
+        }
+        let (position, held_reply) = self.keep_waiting(id, command, host);
+        let update = WaitUpdate {
+            position,
+            ..WaitUpdate::default()
+        };
+        self.wake_and_reply(id, update, held_reply, host);
+    }
+
+    /// What the command of a client of this node asks for, where it may have to wait.
+    fn blocking_request(&self, command: &Command<'_>) -> Option<BlockingRequest> {
+        let (caller, waits) = (command.caller?, command.spec.waits?);
+        let mut spans = Vec::new();
+        let args = mutation::args(command.bytes, command.head, &mut spans)?;
+        let timeout_ms = (waits.timeout_ms)(args)?;
+        let mut keys = Vec::new();
+        command.spec.each_key(args, |at| {
+            if keys.len() < waits.keys {
+                keys.push((command.head.db, args.get(at).to_vec()));
+            }
+        });
+        let reader = waits.group_reader.as_ref();
+        Some(BlockingRequest {
+            caller: *caller,
+            keys: keys.into(),
+            queue_name: (waits.queue)(args),
+            min_idle_ms: reader.and_then(|reader| (reader.min_idle_ms)(args)),
+            timeout_ms,
+            is_probe: caller.read && command.spec.route == Route::Write,
+        })
+    }
+
+    /// Keeps a waiter from here on, unless its client has left.
+    fn start_wait(
+        &mut self,
+        command: &Command<'_>,
+        request: BlockingRequest,
+        host: &mut impl Host,
+    ) -> Option<WaiterPosition> {
+        let id = command.id;
+        // Of a key of another type the command itself will say what is wrong.
+        let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
+        let may_end_now = request.is_probe && request.keys.iter().any(exists);
+        if !host.blocked(command.origin, &request.caller, id, may_end_now) {
+            return None;
+        }
+        // Never a part of a millisecond too early.
+        let deadline_ms = clock::monotonic_ms().saturating_add(request.timeout_ms) + 1;
+        let waiter = Waiter {
+            origin: command.origin,
+            caller: request.caller,
+            spec: command.spec,
+            command: self.retry_command(command),
+            keys: request.keys,
+            queue_name: request.queue_name.into(),
+            min_idle_ms: request.min_idle_ms,
+            started_on_primary: !self.catalog.has_active_source(),
+            level: match command.local {
+                Some(local) if !request.caller.read => Some(level_of(local)),
+                _ => None,
+            },
+            deadline_ms: (request.timeout_ms > 0).then_some(deadline_ms),
+            retry_at_ms: self.retry_at_ms(command),
+            stage: WaiterStage::Blocked,
+            holds: Vec::new(),
+            unblock_reason: None,
+            unconfirmed: 0,
+            ack_error: None,
+        };
+        let position = waiter.position(id, self.id, true);
+        self.waiting.waiters.add(id, waiter);
+        if may_end_now {
+            self.waiting.waiters.wake(id, None);
+        }
+        Some(position)
+    }
+
+    /// What runs for a waiter: its command, with the arguments that mean later what they mean here.
+    fn retry_command(&mut self, command: &Command<'_>) -> Arc<[u8]> {
+        let head = command.head;
+        let retry_args = command.spec.waits.and_then(|waits| waits.retry_args);
+        let args = retry_args.and_then(|retry_args| self.with_context(command, retry_args));
+        let Some(args) = args else {
+            return command.bytes[..head.length].into();
+        };
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let mut bytes = Vec::new();
+        mutation::write_slices(&mut bytes, head.id, head.slot, head.db, &args);
+        bytes.into()
+    }
+
+    /// When a command that has found nothing is to run again though no key changes, on the steady clock.
+    fn retry_at_ms(&mut self, command: &Command<'_>) -> Option<u64> {
+        let due_at = command.spec.waits?.group_reader.as_ref()?.retry_at_ms;
+        let delay_ms = self.with_context(command, |context, args| {
+            Some(due_at(context, args)?.saturating_sub(context.now_ms))
+        });
+        // Never a part of a millisecond too early.
+        Some(
+            clock::monotonic_ms()
+                .saturating_add(delay_ms??)
+                .saturating_add(1),
+        )
+    }
+
+    /// Asks something of a command that has just run, and of what it has left.
+    fn with_context<R>(
+        &mut self,
+        command: &Command<'_>,
+        query: impl FnOnce(&Context<'_>, Args<'_>) -> R,
+    ) -> Option<R> {
+        let mut spans = Vec::new();
+        let args = mutation::args(command.bytes, command.head, &mut spans)?;
+        let resources = ExecResources {
+            others: &mut [],
+            catalog: &self.catalog,
+            changed_catalog: &mut self.changed_catalog,
+            sink: &mut self.sink,
+        };
+        let (position, mut rng) = ((self.id, self.shards), Rng::new(command.seed));
+        let context = command.context(&mut self.keyspace, resources, &mut rng, position);
+        Some(query(&context, args))
+    }
+
+    /// A waiter's command has found nothing: it keeps its place, unless its time is over.
+    fn keep_waiting(
+        &mut self,
+        id: WaiterId,
+        command: &Command<'_>,
+        host: &mut impl Host,
+    ) -> (Option<WaiterPosition>, Option<HeldReply>) {
+        let retry_at_ms = self.retry_at_ms(command);
+        self.waiting.waiters.set_retry_timer(id, retry_at_ms);
+        let Some(waiter) = self.waiting.waiters.get_mut(id) else {
+            return (None, None);
+        };
+        waiter.unconfirmed += isize::from(needs_all_voters(command));
+        let Some(reason) = waiter.take_unblock_reason(clock::monotonic_ms()) else {
+            waiter.stage = WaiterStage::Blocked;
+            let position = waiter.position(id, self.id, true);
+            let holds = std::mem::take(&mut waiter.holds);
+            self.release_holds(holds, host);
+            return (Some(position), None);
+        };
+        let waiter = self.waiting.waiters.remove(id);
+        let position = waiter.as_ref().map(|one| one.position(id, self.id, false));
+        (
+            position,
+            waiter.map(|waiter| unserved_reply(waiter, &reason, host)),
+        )
+    }
+
+    /// A waiter's command has come to its end, with what its client waits for or an error.
+    fn serve(
+        &mut self,
+        id: WaiterId,
+        command: &Command<'_>,
+        reply: Option<Vec<u8>>,
+        host: &mut impl Host,
+    ) -> (Option<WaiterPosition>, Option<HeldReply>) {
+        let Some(waiter) = self.waiting.waiters.remove(id) else {
+            return (None, None);
+        };
+        if let Some(UnblockReason::Unblocked(_, requester)) = waiter.unblock_reason {
+            host.unblocked(requester, false);
+        }
+        let position = waiter.position(id, self.id, false);
+        let mut bytes = reply.unwrap_or_default();
+        if let Some(error) = waiter.ack_error {
+            bytes.clear();
+            encode_error(&error, &mut bytes);
+        }
+        for _ in 0..waiter.unconfirmed + isize::from(needs_all_voters(command)) {
+            self.waiting.holds.add(id);
+        }
+        let held_reply = HeldReply {
+            origin: waiter.origin,
+            caller: waiter.caller,
+            bytes,
+            index: (!command.caller.is_some_and(|caller| caller.read))
+                .then_some(Version(command.version).index()),
+            holds: waiter.holds,
+        };
+        (Some(position), Some(held_reply))
+    }
+
+    /// Calls whoever may be served behind this shard's part of a command that every shard runs.
+    pub(super) fn wake_for(&mut self, id: CommandId, ready: Vec<ReadyKeys>, host: &mut impl Host) {
+        let update = WaitUpdate {
+            ready,
+            ..WaitUpdate::default()
+        };
+        self.apply_wait_update(&update, Some(id), host);
+    }
+
+    /// Whether that was anybody. The first shard, which answers, is told when they are answered.
+    pub(super) fn seal_participant_hold(&mut self, id: CommandId, host: &mut impl Host) -> bool {
+        let woke_waiters = self.waiting.holds.has(id);
+        if woke_waiters {
+            self.waiting.holds.add(id);
+            self.seal_hold(id, OnRelease::Notify(0), host);
+        }
+        woke_waiters
+    }
+
+    /// Answers a command that every shard ran once all that it called are answered.
+    pub(super) fn reply_after_waiters(
+        &mut self,
+        command: &Command<'_>,
+        args: Args<'_>,
+        timing: Timing,
+        reply: &Reply<'_>,
+        host: &mut impl Host,
+    ) {
+        let mut recorder = RecordingHost::new(host, false);
+        finish_command(command, args, timing, reply, &mut recorder);
+        if let Some(held_reply) = to_held_reply(command, recorder.reply) {
+            self.waiting.holds.add(command.id);
+            self.seal_hold(command.id, OnRelease::Reply(held_reply), host);
+        }
+    }
+
+    /// Calls whoever may be served behind the command at `id`, here and on the shards whose keys it had on
+    /// loan; the answer leaves when they have theirs.
+    fn wake_and_reply(
+        &mut self,
+        id: CommandId,
+        mut update: WaitUpdate,
+        held_reply: Option<HeldReply>,
+        host: &mut impl Host,
+    ) {
+        let lenders = std::mem::take(&mut self.waiting.lenders);
+        let hold = held_reply.as_ref().map(|_| id);
+        if hold.is_some() {
+            self.waiting.holds.add(id);
+        }
+        self.apply_wait_update(&update, hold, host);
+        let has_waiters = !update.ready.is_empty() && lenders.iter().any(|lender| lender.1);
+        if !lenders.is_empty() && (update.position.is_some() || has_waiters) {
+            update.hold = hold.map(|id| HoldId { shard: self.id, id });
+            // Each of them will tell.
+            for id in lenders.iter().filter_map(|_| hold) {
+                self.waiting.holds.add(id);
+            }
+            self.waiting.update = Some(Arc::new(update));
+        }
+        if let Some(held_reply) = held_reply {
+            self.seal_hold(id, OnRelease::Reply(held_reply), host);
+        }
+    }
+}
+
+/// The level of a batch of writes.
+pub(super) fn level_of(local: &BatchOrigin) -> Durability {
+    match (local.all, local.sync) {
+        (true, _) => Durability::All,
+        (false, true) => Durability::High,
+        (false, false) => Durability::Low,
+    }
+}
+
+/// Whether every voter is to have it on its disk before it is answered.
+fn needs_all_voters(command: &Command<'_>) -> bool {
+    command.local.is_some_and(|local| local.all)
+}
+
+/// The reply to a client's own command, if it is one of this node.
+fn to_held_reply(command: &Command<'_>, reply: Option<Vec<u8>>) -> Option<HeldReply> {
+    Some(HeldReply {
+        origin: command.origin,
+        caller: *command.caller?,
+        bytes: reply?,
+        index: None,
+        holds: Vec::new(),
+    })
+}

@@ -1,0 +1,279 @@
+//! Commands over several shards: keys are lent and come home, or every shard runs its part.
+
+use crate::command::group_split::DROPPED;
+use crate::command::{
+    CATALOG, Combine, KeyScope, Rng, Route, combined, each_db_key, mutation, run_owned,
+};
+use crate::keyspace::{Keyspace, Lent};
+use crate::limits::CROSS_SHARD_KEY_NS;
+use crate::resp::{Args, Reply};
+use crate::slot::{ShardSet, shard_of, slot_of};
+
+use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
+use super::gathered::runs_anywhere;
+use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
+use super::recording_host::RecordingHost;
+use super::worker::{Shard, Step};
+
+/// A key and its database.
+type NamedKey = (u8, Vec<u8>);
+
+impl Shard {
+    /// A command that needs loans, or whose shards follow from its position. The plan may have chosen the `coordinator`.
+    pub(super) fn step_cross_shard(
+        &mut self,
+        command: &Command<'_>,
+        coordinator: Option<usize>,
+        host: &mut impl Host,
+    ) -> Step {
+        let mut spans = Vec::new();
+        let Some(args) = mutation::args(command.bytes, command.head, &mut spans) else {
+            self.fault = Some(
+                "data corruption: the log contains a command with truncated arguments".to_string(),
+            );
+            return Step::Stalled;
+        };
+        if let Route::ReadAll(combine) | Route::WriteAll(combine) = command.spec.route {
+            self.return_keyspaces(None, host);
+            return self.step_all_shards(command, args, combine, host);
+        }
+        if self.gathered.is_some() && runs_anywhere(command.spec) {
+            return self.run_on_all(command, host);
+        }
+        let (mut involved, mut first) = (ShardSet::default(), None);
+        let (mut local_keys, mut keys): (Vec<NamedKey>, u64) = (Vec::new(), 0);
+        let (db, catalog) = (command.head.db, &self.catalog);
+        let scope = each_db_key(catalog, command.spec, db, args, &mut |db, key| {
+            let shard = shard_of(slot_of(key), self.shards);
+            involved.insert(shard);
+            first.get_or_insert(shard);
+            keys += 1;
+            if shard == self.id {
+                local_keys.push((db, key.to_vec()));
+            }
+        });
+        host.charge(keys * CROSS_SHARD_KEY_NS);
+        let mut coordinator = coordinator.or(first).unwrap_or(0);
+        involved.insert(coordinator);
+        // Keys that nobody can name yet cannot be lent one by one.
+        let all = scope == KeyScope::All || (scope == KeyScope::Slot && involved.len() > 1);
+        if all {
+            involved = ShardSet::all(self.shards);
+            if runs_anywhere(command.spec) {
+                coordinator = 0;
+            }
+        }
+        if !all || coordinator != self.id {
+            self.return_keyspaces(None, host);
+        }
+        if !involved.contains(self.id) {
+            return Step::Done;
+        }
+        if !self.lent.is_empty()
+            && (scope > KeyScope::Named || local_keys.iter().any(|key| self.lent.contains(key)))
+        {
+            return Step::Stalled;
+        }
+        if self.id == coordinator {
+            return match all {
+                true => self.run_on_all(command, host),
+                false => self.coordinate(command, involved.len() - 1, host),
+            };
+        }
+        let loan = if all {
+            self.held = Some(command.id);
+            let empty = Keyspace::new(0);
+            Loan::Keyspace(Box::new(std::mem::replace(&mut self.keyspace, empty)))
+        } else {
+            let mut lent: Vec<Lent> = Vec::new();
+            for key in local_keys {
+                if !self.lent.contains(&key) {
+                    lent.push(Lent::take(&mut self.keyspace, key.0, &key.1));
+                    self.lent.insert(key);
+                }
+            }
+            Loan::Keys(lent)
+        };
+        host.send(
+            coordinator,
+            ShardMessage::Lend {
+                id: command.id,
+                from: self.id,
+                loan,
+                has_waiters: self.waiting.has_waiters(),
+            },
+        );
+        Step::Done
+    }
+
+    /// Runs a command on the keys of several shards once all were lent.
+    fn coordinate(&mut self, command: &Command<'_>, lenders: usize, host: &mut impl Host) -> Step {
+        if self.loans.get(&command.id).map_or(0, Vec::len) < lenders {
+            return Step::Stalled;
+        }
+        let loans = self.loans.remove(&command.id).unwrap_or_default();
+        let lenders = loans.iter().map(|loan| (loan.0, loan.2)).collect();
+        self.waiting.set_lenders(lenders);
+        let mut borrowed: Vec<(usize, Vec<NamedKey>)> = Vec::new();
+        for (from, loan, _) in loans {
+            let Loan::Keys(lent) = loan else { continue };
+            let mut names = Vec::with_capacity(lent.len());
+            for one in lent {
+                names.push((one.db, one.key.clone()));
+                one.put(&mut self.keyspace);
+            }
+            borrowed.push((from, names));
+        }
+        self.execute(command, &mut [], host);
+        let update = self.waiting.take_update();
+        for (from, names) in borrowed {
+            let lent = names
+                .into_iter()
+                .map(|(db, key)| Lent::take(&mut self.keyspace, db, &key))
+                .collect();
+            host.send(
+                from,
+                ShardMessage::Return {
+                    id: command.id,
+                    through: command.id,
+                    loan: Loan::Keys(lent),
+                    update: update.clone(),
+                },
+            );
+        }
+        Step::Done
+    }
+
+    pub(super) fn restore_loan(&mut self, id: LoanId, through: LoanId, loan: Loan) {
+        match loan {
+            Loan::Keys(lent) => {
+                for one in lent {
+                    self.lent.remove(&KeyRef(one.db, &one.key));
+                    one.put(&mut self.keyspace);
+                }
+            }
+            Loan::Keyspace(keyspace) => {
+                self.keyspace = *keyspace;
+                self.skip_through = Some(through);
+                if self.held == Some(id) {
+                    self.held = None;
+                }
+            }
+        }
+    }
+
+    /// A command that every shard runs at this position. The coordinator, shard 0 (or the one that
+    /// a cursor names), combines the replies. Every shard holds all else from its own part until
+    /// the last one's: a shard ahead of another would acknowledge writes that the command has not
+    /// seen while it sees what the other has not shown to anybody.
+    fn step_all_shards(
+        &mut self,
+        command: &Command<'_>,
+        args: Args<'_>,
+        combine: Combine,
+        host: &mut impl Host,
+    ) -> Step {
+        let cursor_shard = |args: Args<'_>| {
+            let cursor = args.at(1).and_then(crate::resp::parse_int).unwrap_or(0);
+            crate::command::cursor_shard(cursor as u64, self.shards)
+        };
+        if combine == Combine::Cursor {
+            if cursor_shard(args) == self.id {
+                if !self.lent.is_empty() {
+                    return Step::Stalled;
+                }
+                self.execute(command, &mut [], host);
+            }
+            return Step::Done;
+        }
+        // A lent key would be missed, or would come home after a flush.
+        if !self.lent.is_empty() {
+            return Step::Stalled;
+        }
+        if command.spec.id == DROPPED && !self.finish_drop(host) {
+            return Step::Stalled;
+        }
+        if self.id != 0 {
+            let reply = self.run_local_part(command, args, host);
+            let woke_waiters = self.seal_participant_hold(command.id, host);
+            host.send(
+                0,
+                ShardMessage::PartialReply {
+                    id: command.id,
+                    reply,
+                    woke_waiters,
+                },
+            );
+            self.held = Some(command.id);
+            return Step::Done;
+        }
+        if !self.cursor.ran {
+            let reply = self.run_local_part(command, args, host);
+            self.partial_replies
+                .entry(command.id)
+                .or_default()
+                .push(reply);
+            self.cursor.ran = true;
+        }
+        if self.partial_replies.get(&command.id).map_or(0, Vec::len) < self.shards {
+            return Step::Stalled;
+        }
+        let partial_replies = self.partial_replies.remove(&command.id).unwrap_or_default();
+        let timing = host.time(command.spec, args);
+        let mut log_rng = Rng::new(command.seed);
+        let rng = command.rng(&mut self.rng, &mut log_rng);
+        let reply = combined(combine, partial_replies, rng);
+        match self.waiting.holds.has(command.id) {
+            true => self.reply_after_waiters(command, args, timing, &reply, host),
+            false => finish_command(command, args, timing, &reply, host),
+        }
+        for shard in 1..self.shards {
+            host.send(shard, ShardMessage::Release { id: command.id });
+        }
+        Step::Done
+    }
+
+    /// This shard's part of a command that every shard runs.
+    fn run_local_part(
+        &mut self,
+        command: &Command<'_>,
+        args: Args<'_>,
+        host: &mut impl Host,
+    ) -> Reply<'static> {
+        if command.spec.id == CATALOG {
+            return self.change_catalog(args);
+        }
+        let mut log_rng = Rng::new(command.seed);
+        let rng = command.rng(&mut self.rng, &mut log_rng);
+        let shard_position = (self.id, self.shards);
+        let resources = ExecResources {
+            others: &mut [],
+            catalog: &self.catalog,
+            changed_catalog: &mut self.changed_catalog,
+            sink: &mut self.sink,
+        };
+        let mut context = command.context(&mut self.keyspace, resources, rng, shard_position);
+        let caller = command.caller;
+        let version = context.version;
+        if !self.waiting.has_waiters() {
+            let reply = run_owned(
+                command.spec,
+                &mut context,
+                args,
+                &mut CallerListener { host, caller },
+            );
+            self.adopt_changed_catalog(version, host);
+            return reply;
+        }
+        let mut recorder = RecordingHost::new(host, false);
+        let mut listener = CallerListener {
+            host: &mut recorder,
+            caller,
+        };
+        let reply = run_owned(command.spec, &mut context, args, &mut listener);
+        let ready = recorder.ready;
+        self.adopt_changed_catalog(version, host);
+        self.wake_for(command.id, ready, host);
+        reply
+    }
+}

@@ -1,0 +1,183 @@
+//! Stands between a command and its host: keeps the reply back, and notes what may serve a waiter.
+
+use crate::acl::User;
+use crate::command::{ChangeOrigin, Denied, Fanout, Group, Listener, Spec};
+use crate::keyspace::{Change, Event, Events, OrderSlice};
+use crate::metrics::Timing;
+use crate::resp::{Args, Reply};
+use crate::slot::SlotRange;
+use crate::value::Digest;
+
+use super::delivery::{Caller, WaiterId};
+use super::execute::Host;
+use super::loan::ShardMessage;
+use super::waiting::ReadyKeys;
+
+/// Behind any other event nobody finds more than before. Who reads a stream for a group is told that the key
+/// is gone.
+const MAKES_READY: Events = Events::of(&[
+    Event::Created,
+    Event::Written,
+    Event::Removed,
+    Event::Expired,
+    Event::Evicted,
+    Event::Flushed,
+    Event::Swapped,
+]);
+
+/// What a command does while somebody waits, or may have to.
+pub(super) struct RecordingHost<'h, H> {
+    host: &'h mut H,
+    /// Null says that it waits: then it is counted when that ends.
+    may_wait: bool,
+    pub reply: Option<Vec<u8>>,
+    pub ready: Vec<ReadyKeys>,
+}
+
+impl<'h, H: Host> RecordingHost<'h, H> {
+    pub fn new(host: &'h mut H, may_wait: bool) -> Self {
+        RecordingHost {
+            host,
+            may_wait,
+            reply: None,
+            ready: Vec::new(),
+        }
+    }
+
+    /// Whether the command found nothing and is to wait.
+    pub fn has_to_wait(&self) -> bool {
+        let null: [&[u8]; 3] = [b"*-1\r\n", b"$-1\r\n", b"_\r\n"];
+        let is_null = |reply: &Vec<u8>| null.contains(&&reply[..]);
+        self.may_wait && self.reply.as_ref().is_some_and(is_null)
+    }
+}
+
+impl<H: Host> Listener for RecordingHost<'_, H> {
+    fn wanted_events(&self) -> Events {
+        self.host.wanted_events().or(MAKES_READY)
+    }
+
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.host.publish(spec, args, fanout);
+    }
+
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.host.script_calls(db, spec, args);
+    }
+
+    fn crosses_slots(&mut self) {
+        self.host.crosses_slots();
+    }
+
+    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+        self.changed_by(None, at, spec, args, changes);
+    }
+}
+
+impl<H: Host> Host for RecordingHost<'_, H> {
+    fn changed_by(
+        &mut self,
+        caller: Option<&Caller>,
+        at: ChangeOrigin,
+        spec: &Spec,
+        args: Args<'_>,
+        mut changes: Vec<Change>,
+    ) {
+        let may_serve = spec.may_serve_waiters();
+        let may_end_wait = |change: &&Change| match change.event {
+            Event::Expired => true,
+            // What was there may have been a stream.
+            Event::Written | Event::Removed => may_serve || spec.group != Group::Stream,
+            _ => may_serve,
+        };
+        for change in changes.iter().filter(may_end_wait) {
+            let ready = match change.event {
+                Event::Flushed | Event::Swapped => ReadyKeys::Database(change.db),
+                event if MAKES_READY.has(event) => {
+                    ReadyKeys::Key(change.db, change.key.as_bytes().into_owned())
+                }
+                _ => continue,
+            };
+            if self.ready.last() != Some(&ready) {
+                self.ready.push(ready);
+            }
+        }
+        let wanted = self.host.wanted_events();
+        changes.retain(|change| wanted.has(change.event));
+        if !changes.is_empty() {
+            self.host.changed_by(caller, at, spec, args, changes);
+        }
+    }
+
+    fn denied_to(
+        &mut self,
+        caller: Option<&Caller>,
+        user: &User,
+        denied: Denied,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) {
+        self.host.denied_to(caller, user, denied, spec, args);
+    }
+
+    fn reply(&mut self, _origin: usize, _caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        let mut reply = Vec::new();
+        write(&mut reply);
+        self.reply = Some(reply);
+    }
+
+    fn record_command(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        caller: Option<&Caller>,
+        timing: Timing,
+        reply: &Reply<'_>,
+    ) {
+        if !self.has_to_wait() {
+            self.host.record_command(spec, args, caller, timing, reply);
+        }
+    }
+
+    fn slots_changed(&mut self, at: ChangeOrigin, before: SlotRange, after: SlotRange) {
+        self.host.slots_changed(at, before, after);
+    }
+
+    fn recovered(&mut self, at: ChangeOrigin, generation: u32) {
+        self.host.recovered(at, generation);
+    }
+
+    fn send(&mut self, shard: usize, message: ShardMessage) {
+        self.host.send(shard, message);
+    }
+
+    fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64) {
+        self.host.digested(index, slice, digest, us);
+    }
+
+    fn should_yield(&self) -> bool {
+        self.host.should_yield()
+    }
+
+    fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+        self.host.time(spec, args)
+    }
+
+    fn blocked(
+        &mut self,
+        origin: usize,
+        caller: &Caller,
+        waiter: WaiterId,
+        may_end_now: bool,
+    ) -> bool {
+        self.host.blocked(origin, caller, waiter, may_end_now)
+    }
+
+    fn served_at(&mut self, origin: usize, caller: &Caller, index: u64) {
+        self.host.served_at(origin, caller, index);
+    }
+
+    fn unblocked(&mut self, requester: (usize, u64), was_unblocked: bool) {
+        self.host.unblocked(requester, was_unblocked);
+    }
+}

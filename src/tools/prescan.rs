@@ -1,0 +1,177 @@
+//! The first pass of an import: it checks the files to their ends, and finds what their commands touch.
+
+use foldhash::HashSet;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::backup_store::{
+    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, parse_slots, slots_without,
+};
+use crate::command::{KeyScope, resolve, runs_script};
+use crate::limits::DATABASES;
+use crate::rdb::{Item, read_value};
+use crate::resp::{Args, parse_int};
+use crate::slot::SlotRange;
+use crate::value::EncodingLimits;
+
+use super::input::Input;
+use super::loader::corrupt_value;
+use super::progress::Progress;
+use super::records::{InputRecord, each_record};
+
+/// What the files hold.
+#[derive(Default)]
+pub struct Prescan {
+    pub bytes: u64,
+    /// The auxiliary fields of the file that [`Prescan::has_catalog`].
+    pub aux: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The slots that each file holds of those it is read for, in order. Only the snapshot of a group and a partial
+    /// export lack any.
+    pub slots: Vec<Vec<SlotRange>>,
+    pub has_commands: bool,
+    /// How the last file ends, if too early.
+    pub truncation: Option<String>,
+    /// The databases that a `FLUSHDB` or `FLUSHALL` empties.
+    pub flushed: [bool; DATABASES],
+    has_snapshot: bool,
+    /// Hashes of the keys that commands name, in any database.
+    touched_keys: HashSet<u64>,
+    /// A command finds its keys as it runs: a script, `SORT .. BY`.
+    touches_any_key: bool,
+    /// For each database, which of the snapshot's it holds at the end. `None` after a flush.
+    origins: [Option<usize>; DATABASES],
+    db: u64,
+}
+
+impl Prescan {
+    /// Reads all files.
+    ///
+    /// # Errors
+    /// One is damaged.
+    pub fn of(inputs: &[Input]) -> Result<Prescan, String> {
+        let mut prescan = Prescan {
+            origins: std::array::from_fn(Some),
+            ..Prescan::default()
+        };
+        let (mut progress, mut records) = (Progress::start("checking", 0), 0);
+        for input in inputs {
+            if let Some(truncation) = prescan.truncation {
+                return Err(format!("{truncation}, and it is not the last file"));
+            }
+            prescan.db = 0;
+            let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotRange::ALL);
+            let mut missing = Vec::new();
+            prescan.bytes += each_record(input, &mut |record, at| {
+                records += u64::from(record.is_counted());
+                progress.update(records, prescan.bytes + at);
+                match record {
+                    InputRecord::Item(..) if prescan.has_commands => {
+                        return Err(format!("{input}: a snapshot after the commands of an AOF"));
+                    }
+                    InputRecord::Item(Item::Aux(name, value), _) => {
+                        let range = || parse_slots(value).map_err(|why| format!("{input}: {why}"));
+                        if name == SLOTS_FIELD.as_bytes() {
+                            slots = range()?;
+                        } else if name == MISSING_SLOTS_FIELD.as_bytes() {
+                            missing.push(range()?);
+                        }
+                        aux.push((name.to_vec(), value.to_vec()));
+                    }
+                    InputRecord::Item(..) => prescan.has_snapshot = true,
+                    InputRecord::NoChecksum => has_checksum = false,
+                    InputRecord::NoFormat => {}
+                    InputRecord::Command(args) => prescan.record_command(args),
+                    InputRecord::Truncated(reason) => {
+                        prescan.truncation =
+                            Some(format!("{input}: truncated at byte {at}: {reason}"));
+                    }
+                }
+                Ok(())
+            })?;
+            let held = common_slots(slots, input.slots).map(|held| slots_without(held, &missing));
+            prescan.slots.push(held.unwrap_or_default());
+            if !aux.is_empty() && prescan.has_catalog(prescan.slots.len() - 1) {
+                prescan.aux = aux;
+            }
+            if !has_checksum {
+                decode_values(input)?;
+            }
+        }
+        progress.finish(records, prescan.bytes);
+        Ok(prescan)
+    }
+
+    /// Whether the functions, users and settings of the file with this index count. Of several groups, the first has
+    /// the originals.
+    pub fn has_catalog(&self, file: usize) -> bool {
+        let start = |held: &[SlotRange]| held.first().map_or(u16::MAX, |slots| slots.start);
+        let first_slot = start(&self.slots[file]);
+        self.slots.iter().all(|other| first_slot <= start(other))
+    }
+
+    fn record_command(&mut self, args: Args<'_>) {
+        self.has_commands = true;
+        let Ok(spec) = resolve(args) else {
+            return;
+        };
+        let number = |at| parse_int(args.get(at)).map_or(u64::MAX, |number| number as u64);
+        let known = |db: u64| (db < DATABASES as u64).then_some(db as usize);
+        match spec.name {
+            "select" => self.db = number(1),
+            "flushall" => (self.flushed, self.origins) = ([true; DATABASES], [None; DATABASES]),
+            "flushdb" => {
+                if let Some(db) = known(self.db) {
+                    (self.flushed[db], self.origins[db]) = (true, None);
+                }
+            }
+            "swapdb" => {
+                if let Some((one, other)) = known(number(1)).zip(known(number(2))) {
+                    self.origins.swap(one, other);
+                }
+            }
+            _ if self.has_snapshot && !self.touches_any_key => {
+                let scope = spec.each_key(args, |at| {
+                    self.touched_keys.insert(xxh3_64(args.get(at)));
+                });
+                self.touches_any_key = scope != KeyScope::Named || runs_script(spec);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the commands may read or change a key of the snapshot.
+    #[inline]
+    pub fn is_replayed(&self, db: u64, key: &[u8]) -> bool {
+        self.has_commands
+            && db < DATABASES as u64
+            && (self.touches_any_key || self.touched_keys.contains(&xxh3_64(key)))
+    }
+
+    /// The database in which any other key of the snapshot ends up. `None`: it is flushed.
+    #[inline]
+    pub fn destination(&self, db: u64) -> Option<u64> {
+        if !self.has_commands || db >= DATABASES as u64 {
+            return Some(db);
+        }
+        let mut origins = self.origins.iter();
+        origins
+            .position(|origin| *origin == Some(db as usize))
+            .map(|db| db as u64)
+    }
+}
+
+/// Finds what damage can be found without a checksum.
+fn decode_values(input: &Input) -> Result<u64, String> {
+    each_record(input, &mut |record, at| match record {
+        InputRecord::Item(Item::Entry(entry), dialect) => {
+            let value = read_value(entry.content, dialect, &EncodingLimits::default());
+            let invalid = || {
+                format!(
+                    "{input}: at byte {at}: {}",
+                    corrupt_value(entry.db, entry.key)
+                )
+            };
+            value.map(drop).ok_or_else(invalid)
+        }
+        _ => Ok(()),
+    })
+}

@@ -1,0 +1,90 @@
+//! The content of an input file, whatever its format: RDB, AOF, both in one, or JSON lines.
+
+use std::io::{Cursor, Read};
+
+use crate::rdb::{Dialect, FileReader, Item};
+use crate::resp::Args;
+
+use super::aof::each_command;
+use super::input::{Input, peek};
+use super::json_read::each_line;
+
+/// Length of the delimiter that follows a diskless snapshot. `redis-cli --rdb -` leaves it in its output.
+const EOF_MARK_BYTES: usize = 40;
+
+/// The next thing in a file.
+pub enum InputRecord<'p> {
+    Item(Item<'p>, Dialect),
+    /// A command, its name first. Of a transaction: its commands, if it is complete.
+    Command(Args<'p>),
+    /// The file ends too early, but what came before is usable. The text says how it ends.
+    Truncated(&'p str),
+    /// The RDB file that has just ended has no checksum.
+    NoChecksum,
+    /// The JSON lines that have just ended do not state their format.
+    NoFormat,
+}
+
+impl InputRecord<'_> {
+    /// Whether progress counts it: a key or a command.
+    #[inline]
+    pub fn is_counted(&self) -> bool {
+        match self {
+            InputRecord::Item(Item::Entry(entry), _) => !entry.continues,
+            record => matches!(record, InputRecord::Command(_)),
+        }
+    }
+}
+
+/// Takes a piece and the offset at which it begins.
+pub type RecordVisitor<'e> = dyn FnMut(InputRecord<'_>, u64) -> Result<(), String> + 'e;
+
+/// Calls `visit` with all that a file holds. Returns its length after decompression.
+///
+/// # Errors
+/// The file is damaged, with the offset; or those of `visit`.
+pub fn each_record(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
+    let mut is_visitor_error = false;
+    let read = read(input, &mut |record, at| {
+        visit(record, at).inspect_err(|_| is_visitor_error = true)
+    });
+    read.map_err(|reason| match is_visitor_error {
+        true => reason,
+        false => format!("{input}: {reason}"),
+    })
+}
+
+fn read(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
+    let (magic, file) = peek(input.read()?, 6).map_err(|error| error.to_string())?;
+    match magic.first() {
+        None if input.may_be_empty => Ok(0),
+        None => Err("empty input: end of file at byte 0".into()),
+        Some(b'*' | b'#') => each_command(file, 0, visit),
+        // 0xEF begins a byte order mark.
+        Some(b'{' | b' ' | b'\r' | b'\n' | 0xEF) => each_line(file, visit),
+        _ if magic.starts_with(b"REDIS") || magic == b"VALKEY" => read_rdb(file, visit),
+        _ => Err("unknown format at byte 0: expected RDB, AOF or JSON lines in UTF-8".into()),
+    }
+}
+
+fn read_rdb(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
+    let mut reader = FileReader::new(file).map_err(|damage| damage.to_string())?;
+    loop {
+        let (dialect, start) = (reader.dialect(), reader.position());
+        match reader.next_item().map_err(|damage| damage.to_string())? {
+            Item::End => break,
+            item => visit(InputRecord::Item(item, dialect), start)?,
+        }
+    }
+    let position = reader.position();
+    if !reader.has_checksum() {
+        visit(InputRecord::NoChecksum, position)?;
+    }
+    let (buffered, file) = reader.into_rest();
+    let rest = peek(Cursor::new(buffered).chain(file), EOF_MARK_BYTES + 1);
+    let (head, rest) = rest.map_err(|error| error.to_string())?;
+    match head.len() == EOF_MARK_BYTES && head.iter().all(u8::is_ascii_alphanumeric) {
+        true => Ok(position),
+        false => each_command(rest, position, visit),
+    }
+}

@@ -1,0 +1,202 @@
+//! Clients that write much and read late or never, and those that are closed in the midst of it.
+
+use crate::kit::{
+    Server, TestClient, Value, bulk, command, error, eventually, field, for_each_core_count, ok,
+};
+
+const MB: usize = 1024 * 1024;
+
+fn info_counter(wire: &mut TestClient, section: &str, name: &str) -> u64 {
+    let info = wire.run(&format!("INFO {section}")).text();
+    let found = field(&info, name).unwrap_or_else(|| panic!("{name} in {info}"));
+    found.parse().unwrap()
+}
+
+/// Many clients write a whole pipeline before they read the first reply.
+#[test]
+fn a_client_may_write_everything_before_it_reads() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let value = "x".repeat(100_000);
+        let (set, get) = (
+            command(&["SET", "large", &value]),
+            command(&["GET", "large"]),
+        );
+        for _ in 0..150 {
+            wire.send(&set);
+            wire.send(&get);
+        }
+        for _ in 0..150 {
+            assert_eq!(wire.reply(), ok());
+            assert_eq!(wire.reply(), bulk(value.clone()));
+        }
+        let small = "y".repeat(1000);
+        assert_eq!(wire.call(&["SET", "small", &small]), ok());
+        let many = command(&["GET", "small"]).repeat(100_000);
+        wire.send(many);
+        for _ in 0..100_000 {
+            assert_eq!(wire.reply(), bulk(small.clone()));
+        }
+    });
+}
+
+/// What somebody asks for and never reads takes little memory and nobody's time.
+#[test]
+fn a_client_that_never_reads_uses_bounded_memory() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let value = "x".repeat(4 * MB);
+        assert_eq!(wire.call(&["SET", "huge", &value]), ok());
+        let before = wire.memory_bytes();
+        let mut non_reading: Vec<TestClient> = (0..10).map(|_| server.client()).collect();
+        for non_reading in &mut non_reading {
+            non_reading.send(command(&["GET", "huge"]).repeat(500));
+        }
+        for _ in 0..20 {
+            assert_eq!(wire.run("ECHO still"), bulk("still"));
+        }
+        let growth = wire.memory_bytes().saturating_sub(before);
+        assert!(growth < 600 * MB as u64, "{growth} bytes");
+    });
+}
+
+/// One that neither reads nor stops sending is closed in the end, by its own limit or by that of all
+/// together, and learns it at once.
+#[test]
+fn a_client_over_a_buffer_limit_is_disconnected() {
+    for (limit, counter) in [
+        (
+            "client-query-buffer-limit",
+            "client_query_buffer_limit_disconnections",
+        ),
+        ("maxmemory-clients", "evicted_clients"),
+    ] {
+        let server = Server::start(1, &[&format!("--{limit}"), "8mb"]);
+        let mut wire = server.client();
+        assert_eq!(wire.call(&["SET", "k", &"x".repeat(MB)]), ok());
+        let mut greedy = server.client();
+        let many = command(&["GET", "k"]).repeat(10_000);
+        let mut sent = 0;
+        while greedy.try_send(&many) {
+            sent += many.len();
+            assert!(sent < 100 * MB, "{limit}: still open after {sent} bytes");
+        }
+        assert_eq!(wire.run("PING"), Value::Simple("PONG".into()), "{limit}");
+        eventually("it is counted", || {
+            info_counter(&mut wire, "stats", counter) == 1
+        });
+    }
+}
+
+/// Whoever is closed in the midst of a send reads why, or learns at least that it is over.
+#[test]
+fn a_client_disconnected_while_sending_receives_the_error() {
+    for_each_core_count(|server| {
+        let port = server.port();
+        let sending = (0..20).map(|_| {
+            std::thread::spawn(move || {
+                let mut wire = TestClient::connect(port);
+                wire.send(b"*2\r\n$abc\r\n");
+                for _ in 0..15 {
+                    wire.send(vec![b'x'; MB]);
+                }
+                wire.read_to_end()
+            })
+        });
+        for sent in sending.collect::<Vec<_>>() {
+            let rest = sent.join().expect("it was read to its end");
+            let expected: &[u8] = b"-ERR Protocol error: invalid bulk length\r\n";
+            assert_eq!(
+                String::from_utf8_lossy(&rest),
+                String::from_utf8_lossy(expected)
+            );
+        }
+        // By another client, in the midst of a large request.
+        let mut wire = server.client();
+        let mut killed = server.client();
+        killed.run("CLIENT SETNAME killed");
+        killed.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 100 * MB));
+        killed.send(vec![b'x'; 5 * MB]);
+        let closed = wire.run("CLIENT KILL TYPE normal SKIPME yes");
+        assert!(closed.int() >= 1, "{closed:?}");
+        let mut sent = 0;
+        while killed.try_send(vec![b'x'; MB]) {
+            sent += 1;
+            assert!(sent < 10_000, "it never learns that it was closed");
+        }
+        assert_eq!(wire.run("EXISTS k"), Value::Int(0));
+    });
+}
+
+/// Who was told of a mistake is waited for to read that, and so are others, but not any number of them.
+#[test]
+fn lingering_connections_are_bounded() {
+    let server = Server::start(1, &[]);
+    let descriptors = || {
+        let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid()));
+        open.expect("the server's descriptors").count()
+    };
+    let before = descriptors();
+    eventually("some are there still, and not all", || {
+        let mut wires: Vec<TestClient> = (0..300).map(|_| server.client()).collect();
+        for wire in &mut wires {
+            wire.send(b"*2\r\n$abc\r\n");
+            assert!(wire.read_to_end().starts_with(b"-ERR Protocol error"));
+        }
+        let lingering = descriptors().saturating_sub(before);
+        (1..=128).contains(&lingering)
+    });
+}
+
+/// The last word reaches also who has sent a request that nobody will read.
+#[test]
+fn a_client_rejected_by_maxclients_receives_the_error() {
+    let server = Server::start(1, &["--maxclients", "1"]);
+    let mut wire = server.client();
+    assert_eq!(wire.run("PING"), Value::Simple("PONG".into()));
+    for _ in 0..50 {
+        let mut refused = server.client();
+        refused.try_send(command(&["SET", "k", &"x".repeat(100_000)]));
+        assert_eq!(refused.reply(), error("ERR max number of clients reached"));
+        refused.expect_close();
+    }
+    assert_eq!(wire.run("EXISTS k"), Value::Int(0));
+}
+
+/// A request that was sent before the client closed its side is answered, however many there are.
+#[test]
+fn a_half_closed_client_receives_all_replies() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        let many = command(&["INCR", "sum"]).repeat(100_000);
+        wire.send(many);
+        wire.shutdown_write();
+        for number in 1..=100_000 {
+            assert_eq!(wire.reply(), Value::Int(number));
+        }
+        wire.expect_close();
+    });
+}
+
+/// Any web page can have its visitor's browser send a request to a server on the same machine.
+#[test]
+fn commands_inside_an_http_request_are_not_run() {
+    for_each_core_count(|server| {
+        let mut wire = server.client();
+        for head in [
+            "POST / HTTP/1.1\r\nHost: x\r\n\r\n",
+            "Host: x\r\n\r\n",
+            "GET / HTTP/1.1\r\nhost: x\r\n\r\n",
+            "PUT / HTTP/1.1\r\nHOST: x\r\n\r\n",
+        ] {
+            let mut page = server.client();
+            page.send(format!("{head}SET a b\r\n"));
+            let rest = String::from_utf8(page.read_to_end()).unwrap();
+            assert!(!rest.contains("+OK"), "{head}: {rest}");
+        }
+        assert_eq!(wire.run("EXISTS a"), Value::Int(0));
+        let mut page = server.client();
+        page.send("POST / HTTP/1.1\r\n");
+        page.expect_close();
+    });
+}

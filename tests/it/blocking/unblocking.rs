@@ -1,0 +1,288 @@
+//! Which writes end a wait, and with which reply: the same as in Redis.
+
+use crate::kit::{
+    Cluster, Connection, Redis, Server, TEST_TIMEOUT, Value, bulk, eventually, field,
+    for_each_core_count, format_reply, ok,
+};
+
+/// `s` is the key that clients wait for; the others are sources of every type.
+const SETUP: &str = "FLUSHALL; XADD s 1 a 1; XGROUP CREATE s g $; SET text x; SADD set 1; ZADD zset 1 a; \
+    RPUSH list 1; GEOADD geo 1 1 a; XADD bare 5 a 1; XADD unread 5 a 1; XGROUP CREATE unread g 0; \
+    XADD read 5 a 1; XGROUP CREATE read g $; XGROUP CREATE other g $ MKSTREAM";
+
+const REQUESTS: &[&str] = &[
+    "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
+    "XREADGROUP GROUP g c BLOCK 0 STREAMS other s > >",
+    "XREAD BLOCK 0 STREAMS s $",
+];
+
+/// These wait for `s` while it is absent.
+const POPS: &[&str] = &[
+    "BLPOP absent s 0",
+    "BRPOP s 0",
+    "BLMPOP 0 1 s LEFT",
+    "BLMOVE s target LEFT LEFT 0",
+    "BRPOPLPUSH s text 0",
+    "BZPOPMIN s 0",
+    "BZPOPMAX absent s 0",
+    "BZMPOP 0 1 s MIN",
+];
+
+/// The commands of each are sent in one pipeline. `@key` stands for the `DUMP` of that key.
+const WRITES: &[&str] = &[
+    "SET s x",
+    "SETEX s 1000 x",
+    "MSET text x s x set x",
+    "GETDEL s",
+    "DEL text s",
+    "UNLINK s",
+    "RENAME s elsewhere",
+    "RENAME text s",
+    "RENAME list s",
+    "RENAME zset s",
+    "RENAME bare s",
+    "RENAME unread s",
+    "RENAME read s",
+    "COPY list s REPLACE",
+    "COPY unread s REPLACE",
+    "RESTORE s 0 @zset REPLACE",
+    "RESTORE s 0 @unread REPLACE",
+    "RESTORE s 1 @text REPLACE ABSTTL",
+    "MOVE s 1",
+    "SELECT 1; RPUSH s 1; MOVE s 0; SELECT 0",
+    "SUNIONSTORE s set",
+    "SINTERSTORE s set absent",
+    "ZUNIONSTORE s 1 zset",
+    "ZRANGESTORE s zset 0 -1",
+    "GEOSEARCHSTORE s geo FROMLONLAT 1 1 BYRADIUS 1 km",
+    "SORT list STORE s",
+    "BITOP NOT s text",
+    "BITOP AND s absent",
+    "PEXPIREAT s 1",
+    "FLUSHDB",
+    "FLUSHALL",
+    "SWAPDB 0 1",
+    "SELECT 1; ZADD s 1 a; SELECT 0; SWAPDB 0 1",
+    "XGROUP DESTROY s g",
+    "XGROUP SETID s g 0",
+    "XGROUP DELCONSUMER s g c",
+    "XTRIM s MAXLEN 0",
+    "DEL s; XGROUP CREATE s g $ MKSTREAM",
+    "MULTI; SET s x; EXEC",
+    "MULTI; SET s x; DEL s; EXEC",
+    "MULTI; DEL s; XGROUP CREATE s g $ MKSTREAM; EXEC",
+    "MULTI; RPUSH s 1; DEL s; EXEC",
+    "EVAL redis.call('set','s','x') 0",
+    "EVAL redis.call('sunionstore',KEYS[1],KEYS[2]) 2 s absent",
+    "EVAL redis.call('copy','list','s','replace') 0",
+];
+
+fn blocked(control: &mut Connection) -> String {
+    let info = control.run("INFO clients").text();
+    field(&info, "blocked_clients").expect("a count").into()
+}
+
+fn block(waiter: &mut Connection, control: &mut Connection, request: &str) {
+    let before = blocked(control);
+    waiter.send(format!("{request}\r\n").as_bytes()).unwrap();
+    // Spins: there are hundreds of cases, and each wait is far shorter than a pause of `eventually`.
+    let started = std::time::Instant::now();
+    while blocked(control) == before {
+        assert!(started.elapsed() < TEST_TIMEOUT, "{request} does not block");
+    }
+}
+
+fn pipeline(control: &mut Connection, lines: &str) {
+    control
+        .pipeline(&lines.split("; ").collect::<Vec<_>>())
+        .unwrap();
+}
+
+/// What a waiting client gets after a write; nil where it is still blocked.
+fn outcome([control, waiter]: &mut [Connection; 2], request: &str, write: &str) -> String {
+    pipeline(control, SETUP);
+    if POPS.contains(&request) {
+        control.run("DEL s");
+    }
+    let id = waiter.run("CLIENT ID").int();
+    block(waiter, control, request);
+    if write.contains('@') {
+        let words = write.split(' ').map(|word| match word.strip_prefix('@') {
+            Some(key) => control.run(&format!("DUMP {key}")).bytes().to_vec(),
+            None => word.as_bytes().to_vec(),
+        });
+        let words: Vec<Vec<u8>> = words.collect();
+        assert_eq!(control.call(&words).unwrap(), ok());
+    } else {
+        pipeline(control, write);
+    }
+    // A write is answered only after the clients that it releases.
+    control.run(&format!("CLIENT UNBLOCK {id}"));
+    format_reply(&waiter.reply().unwrap())
+}
+
+fn compare_with_redis(connect: impl Fn() -> Connection) {
+    let directory = tempfile::tempdir().unwrap();
+    let redis = Redis::start_pinned("redis-8", directory.path(), &[]);
+    let Some(redis) = redis else { return };
+    let (mut ours, mut theirs) = ([connect(), connect()], [redis.connect(), redis.connect()]);
+    let (mut differing, mut unblocked) = (Vec::new(), 0);
+    for request in REQUESTS.iter().chain(POPS) {
+        for write in WRITES {
+            let [ours, theirs] =
+                [&mut ours, &mut theirs].map(|clients| outcome(clients, request, write));
+            unblocked += usize::from(theirs != format_reply(&Value::Nil));
+            if ours != theirs {
+                differing.push(format!(
+                    "{request} | {write}\n  ours   {ours}\n  redis  {theirs}"
+                ));
+            }
+        }
+    }
+    assert!(differing.is_empty(), "{}", differing.join("\n"));
+    assert!(unblocked > 2 * WRITES.len());
+}
+
+fn connect(server: &Server) -> Connection {
+    Connection::open(server.port(), TEST_TIMEOUT).unwrap()
+}
+
+#[test]
+fn writes_unblock_the_same_clients_as_in_redis() {
+    for_each_core_count(|server| compare_with_redis(|| connect(&server)));
+}
+
+#[test]
+fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
+    let mut cluster = Cluster::on_loopback(3, 3, &["--durability", "low"]);
+    cluster.bootstrap(3);
+    let follower = cluster.follower();
+    compare_with_redis(|| cluster.connect(follower));
+
+    let (mut waiter, mut control) = (cluster.connect(follower), cluster.connect(follower));
+    pipeline(&mut control, SETUP);
+    block(&mut waiter, &mut control, REQUESTS[0]);
+    cluster.connect(cluster.leader()).run("SET s x");
+    assert!(waiter.reply().unwrap().is_error("WRONGTYPE"));
+    pipeline(
+        &mut control,
+        "DEL s; XADD s IDMPAUTO p * a 1; XGROUP CREATE s g 0; XADD s 9999999999999 a 1",
+    );
+    assert_eq!(
+        control
+            .run("XNACK s g FATAL IDS 1 9999999999999 FORCE")
+            .int(),
+        1
+    );
+    cluster.expect_equal_digests();
+}
+
+/// Redis serves a blocked client between any two commands; here its command gets a later log position.
+#[test]
+fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
+    let server = Server::start(1, &[]);
+    let mut clients = [connect(&server), connect(&server)];
+    assert_eq!(
+        outcome(&mut clients, POPS[0], "RPUSH s 1; DEL s"),
+        format_reply(&Value::Nil)
+    );
+    let reply = outcome(&mut clients, REQUESTS[0], "SET s x; DEL s");
+    assert!(reply.contains("NOGROUP"), "{reply}");
+}
+
+#[test]
+fn eviction_and_expiry_unblock_a_consumer() {
+    for_each_core_count(|server| {
+        let (mut waiter, mut control) = (connect(&server), connect(&server));
+        // Each of these removes an expired key by itself, unless the leader is first.
+        for write in ["XTRIM s MAXLEN 0", "HSET s f v", "INCR s", "PING"] {
+            pipeline(&mut control, SETUP);
+            block(&mut waiter, &mut control, REQUESTS[0]);
+            control.run("PEXPIRE s 2");
+            while control.run("EXISTS s").int() == 1 {}
+            control.run(write);
+            let reply = waiter.reply().unwrap();
+            assert!(
+                reply.is_error("NOGROUP") || reply.is_error("WRONGTYPE"),
+                "{write}: {reply:?}"
+            );
+        }
+        pipeline(&mut control, SETUP);
+        block(&mut waiter, &mut control, REQUESTS[0]);
+        control.run("CONFIG SET maxmemory-policy allkeys-random maxmemory 1");
+        eventually("the stream is evicted", || {
+            control.run("SET text x");
+            control.run("EXISTS s").int() == 0
+        });
+        assert!(waiter.reply().unwrap().is_error("NOGROUP"));
+    });
+}
+
+#[test]
+fn a_claiming_consumer_gets_entries_that_become_idle_while_it_is_blocked() {
+    for_each_core_count(|server| {
+        let [mut control, mut plain, mut claiming] = [(); 3].map(|()| connect(&server));
+        let claimed =
+            |reply: Value| reply.elements()[0].elements()[1].elements()[0].elements()[0].clone();
+        pipeline(&mut control, SETUP);
+        // Nothing is pending when it blocks, and the new entry goes to a consumer that blocked earlier.
+        block(&mut plain, &mut control, REQUESTS[0]);
+        block(
+            &mut claiming,
+            &mut control,
+            "XREADGROUP GROUP g d BLOCK 0 CLAIM 100 STREAMS other s > >",
+        );
+        control.run("XADD s 2 a 1");
+        assert_eq!(claimed(plain.reply().unwrap()), bulk("2-0"));
+        assert_eq!(claimed(claiming.reply().unwrap()), bulk("2-0"));
+
+        // A released entry is for the claiming consumer alone, however long it would wait otherwise.
+        block(&mut plain, &mut control, REQUESTS[0]);
+        let request =
+            "XREADGROUP GROUP g e BLOCK 9000000000000000000 CLAIM 1000000000 STREAMS other s > >";
+        block(&mut claiming, &mut control, request);
+        assert_eq!(control.run("XNACK s g FAIL IDS 1 2").int(), 1);
+        assert_eq!(claimed(claiming.reply().unwrap()), bulk("2-0"));
+        assert_eq!(blocked(&mut control), "1");
+
+        let request = "XREADGROUP GROUP g e BLOCK 0 CLAIM 9223372036854775807 STREAMS s >";
+        block(&mut claiming, &mut control, request);
+        control.run("XADD s 3 a 1");
+        assert_eq!(claimed(plain.reply().unwrap()), bulk("3-0"));
+        control.run("XADD s 4 a 1");
+        assert_eq!(claimed(claiming.reply().unwrap()), bulk("4-0"));
+    });
+}
+
+#[test]
+fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
+    let redis = Redis::start();
+    for_each_core_count(|server| {
+        let [mut control, mut popper, mut reader] = [(); 3].map(|()| connect(&server));
+        block(&mut popper, &mut control, POPS[0]);
+        block(&mut reader, &mut control, REQUESTS[2]);
+        assert_eq!(
+            control.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
+            ok()
+        );
+        for waiter in [&mut popper, &mut reader] {
+            let reply = waiter.reply().unwrap();
+            assert!(reply.is_error("UNBLOCKED force unblock"), "{reply:?}");
+            assert_eq!(waiter.read_to_end().unwrap(), b"");
+        }
+        let mut reader = connect(&server);
+        eventually("it follows", || {
+            let info = control.run("INFO replication").text();
+            field(&info, "quorate_source_phase") == Some("following")
+        });
+        block(&mut reader, &mut control, REQUESTS[2]);
+        let mut source = redis.connect();
+        // A source sends an approximate trim as an exact one, with its `LIMIT`.
+        let id = source.run("XADD s MAXLEN ~ 10 LIMIT 10 * a 1").text();
+        assert_eq!(
+            format_reply(&reader.reply().unwrap()),
+            format!("[[s [[{id} [a 1]]]]]")
+        );
+        source.run("FLUSHALL");
+    });
+}

@@ -1,0 +1,159 @@
+//! Clusters of nodes that find each other.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use crate::kit::{Cluster, eventually, ok};
+
+/// A server beside the nodes, for as long as the test needs it.
+struct Sidecar(Child);
+
+impl Sidecar {
+    fn start(cluster: &Cluster, program: &str, args: &[String]) -> Sidecar {
+        let mut command = Command::new(program);
+        command
+            .args(args)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        // SAFETY: prctl is async-signal-safe and touches nothing of this process.
+        unsafe {
+            command.pre_exec(|| {
+                libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+                Ok(())
+            });
+        }
+        cluster.set_namespace(0, &mut command);
+        let child = command.spawn();
+        Sidecar(
+            child.unwrap_or_else(|error| panic!("{program}: {error}: scripts/install installs it")),
+        )
+    }
+}
+
+impl Drop for Sidecar {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn start(cluster: &mut Cluster, nodes: std::ops::Range<usize>, source: &str, expected: &str) {
+    for node in nodes {
+        cluster.start(node, &["--discover", source, "--expect", expected]);
+    }
+}
+
+/// All are in one cluster, and agree.
+fn expect_one_cluster(cluster: &Cluster, count: usize) {
+    cluster.wait_for_all(count);
+    let id = |node: usize| cluster.field(node, "raft_cluster_id");
+    eventually("they know their cluster", || {
+        !id(0).trim_matches('0').is_empty()
+    });
+    for node in 0..count {
+        eventually("it is the same", || id(node) == id(0));
+        let voters = || cluster.field(node, "raft_voters").split(',').count();
+        eventually("all are voters", || voters() == count);
+    }
+    assert_eq!(cluster.try_run(count - 1, "SET a 1"), Some(ok()));
+}
+
+/// A program that writes where the nodes are now.
+fn write_program(cluster: &Cluster, path: &Path) -> String {
+    let lines = cluster.peers(cluster.count()).replace(',', "\n");
+    std::fs::write(path, format!("#!/bin/sh\ncat <<END\n{lines}\nEND\n")).unwrap();
+    std::fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+    format!("exec:{}", path.display())
+}
+
+/// More nodes than are expected come at the same moment, and one is killed in the midst of it.
+#[test]
+fn concurrent_starts_bootstrap_exactly_one_cluster() {
+    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    let folder = tempfile::tempdir().unwrap();
+    let source = write_program(&cluster, &folder.path().join("nodes"));
+    start(&mut cluster, 0..5, &source, "3");
+    cluster.await_some("a node answers", |cluster| cluster.try_run(2, "PING"));
+    cluster.kill(2);
+    start(&mut cluster, 2..3, &source, "3");
+    expect_one_cluster(&cluster, 5);
+}
+
+/// All nodes come back elsewhere, two of them where another one was.
+#[test]
+fn a_cluster_survives_a_change_of_all_addresses() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("nodes");
+    let source = write_program(&cluster, &path);
+    start(&mut cluster, 0..3, &source, "3");
+    expect_one_cluster(&cluster, 3);
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.swap_ports(0, 1);
+    cluster.move_port(2);
+    write_program(&cluster, &path);
+    start(&mut cluster, 0..3, &source, "3");
+    expect_one_cluster(&cluster, 3);
+}
+
+#[test]
+fn nodes_find_each_other_by_dns() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let port = crate::kit::free_port();
+    let names = |count: usize| {
+        let mut args: Vec<String> = [
+            "--keep-in-foreground",
+            "--no-resolv",
+            "--no-hosts",
+            "--bind-interfaces",
+            "--listen-address=127.0.0.1",
+            "--conf-file=/dev/null",
+            "--pid-file=",
+            "--local=/test/",
+        ]
+        .map(String::from)
+        .into();
+        args.push(format!("--port={port}"));
+        for node in 0..count {
+            let address = cluster.address(node);
+            let port = address.rsplit(':').next().unwrap();
+            args.push(format!(
+                "--srv-host=_quorate._tcp.test,node{node}.test,{port}"
+            ));
+            args.push(format!("--host-record=node{node}.test,127.0.0.1"));
+        }
+        args
+    };
+    let (one, all) = (names(1), names(3));
+    let server = Sidecar::start(&cluster, "dnsmasq", &one);
+    let source = format!("dns:_quorate._tcp.test@127.0.0.1:{port}");
+    start(&mut cluster, 0..3, &source, "3");
+    eventually("they have asked", || {
+        cluster.output(2).contains(" found 127.0.0.1")
+    });
+    assert_eq!(cluster.field(0, "raft_voters"), "");
+    // Names that come later are followed.
+    drop(server);
+    let _server = Sidecar::start(&cluster, "dnsmasq", &all);
+    expect_one_cluster(&cluster, 3);
+}
+
+#[test]
+fn nodes_find_each_other_by_nats() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let port = crate::kit::free_port();
+    let args = ["-a", "127.0.0.1", "-p", &port.to_string()].map(String::from);
+    // They are there before the server is.
+    start(
+        &mut cluster,
+        0..3,
+        &format!("nats://127.0.0.1:{port}/test.nodes"),
+        "3",
+    );
+    let _server = Sidecar::start(&cluster, "nats-server", &args);
+    expect_one_cluster(&cluster, 3);
+}

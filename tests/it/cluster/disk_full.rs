@@ -1,0 +1,148 @@
+//! A node of a cluster whose disk is full: the leader serves for it.
+
+use std::time::{Duration, Instant};
+
+use crate::failure::{Mounted, is_root};
+use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
+
+/// What a client waits for at the very most, on a busy machine.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Asks a node whose disk is full: it answers as it should, or says why it cannot.
+fn expect_reply_or_misconf(cluster: &Cluster, node: usize, line: &str, expected: &str) -> bool {
+    let sent_at = Instant::now();
+    let reply = cluster.try_run(node, line).expect("a reply");
+    assert!(sent_at.elapsed() < REPLY_TIMEOUT, "{line}: {reply:?}");
+    match reply {
+        Value::Error(text) => {
+            let is_misconf = text.starts_with("MISCONF ") && text.contains("full");
+            // What was on its way to the leader may be in its log.
+            let uncertain = line.starts_with("SET") && text.starts_with("UNCERTAIN");
+            assert!(is_misconf || uncertain, "{line}: {text}");
+            false
+        }
+        reply => {
+            assert_eq!(reply.text(), expected, "{line}");
+            true
+        }
+    }
+}
+
+/// What clients of a node without room may do, and what not.
+fn check_proxied_commands(cluster: &Cluster, node: usize) {
+    let mut connection = cluster.connect(node);
+    for (line, expected) in [
+        ("DEL list", Value::Int(0)),
+        ("RPUSH list a b", Value::Int(2)),
+        ("WATCH list", ok()),
+        ("MULTI", ok()),
+        ("LLEN list", Value::Simple("QUEUED".into())),
+        ("RPOP list", Value::Simple("QUEUED".into())),
+        ("EXEC", Value::Array(vec![Value::Int(2), bulk("b")])),
+        (
+            "MGET before list nothing",
+            Value::Array(vec![bulk("1"), Value::Nil, Value::Nil]),
+        ),
+        (
+            "EVAL return{redis.call('llen',KEYS[1])} 1 list",
+            Value::Array(vec![Value::Int(1)]),
+        ),
+        ("WITH DURABILITY high SET before 1", ok()),
+    ] {
+        assert_eq!(connection.run(line), expected, "{line}");
+    }
+    // Who waits for a key is known where he is connected.
+    let refused = connection.run("BLPOP list 1");
+    assert!(refused.is_error("MISCONF "), "{refused:?}");
+    // Another connection's write, in between.
+    connection.run("WATCH list");
+    assert_eq!(
+        cluster.try_run((node + 1) % 3, "RPUSH list c"),
+        Some(Value::Int(2))
+    );
+    connection.run("MULTI");
+    connection.run("DEL list");
+    assert_eq!(connection.run("EXEC"), Value::Nil);
+}
+
+/// Fills the disk of the leader: another one leads, and it goes on by itself once there is room.
+#[test]
+fn a_member_with_a_full_disk_proxies_and_recovers() {
+    if !is_root("a_member_with_a_full_disk_proxies_and_recovers") {
+        return;
+    }
+    let Some(disk) = Mounted::tmpfs(48 * 1024) else {
+        return;
+    };
+    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[2..]);
+    cluster.move_directory(0, &disk.data());
+    cluster.bootstrap(3);
+    let node_id = cluster.field(0, "raft_node_id");
+    let made_leader = || {
+        let led = cluster.leader() == 0;
+        if !led {
+            cluster.try_run(cluster.leader(), &format!("RAFT TRANSFER {node_id}"));
+        }
+        led.then_some(())
+    };
+    cluster.await_some("node 0 leads", |_| made_leader());
+    assert_eq!(cluster.try_run(0, "SET before 1"), Some(ok()));
+
+    // Nothing is left for anybody but what the log has taken ahead.
+    let junk = disk.mount_point().join("junk");
+    drop(std::fs::write(&junk, vec![1; 48 << 20]));
+    let value = "x".repeat(100_000);
+    let started = Instant::now();
+    let mut number = 0;
+    while !cluster.output(0).contains("No space left") {
+        // Through another node: each write is acknowledged, whoever leads.
+        let line = format!("SET load:{} {value}", number % 10);
+        assert_eq!(
+            cluster.try_run(1, &line),
+            Some(ok()),
+            "behind {number} others"
+        );
+        number += 1;
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "it is not full"
+        );
+    }
+    cluster.await_some("another one leads", |cluster| {
+        (cluster.leader() != 0).then_some(())
+    });
+    let expect_served = || {
+        cluster.await_some("the leader serves for it", |cluster| {
+            let served = (0..5).all(|_| {
+                expect_reply_or_misconf(cluster, 0, "GET before", "1")
+                    && expect_reply_or_misconf(cluster, 0, "SET through:full 1", "OK")
+            });
+            served.then_some(())
+        });
+    };
+    expect_served();
+    // So much more that it cannot keep it all without a disk.
+    for number in 0..100 {
+        let line = format!("SET load:{} {value}", number % 10);
+        assert_eq!(
+            cluster.try_run(1, &line),
+            Some(ok()),
+            "the others have room"
+        );
+    }
+    expect_served();
+    check_proxied_commands(&cluster, 0);
+    let stale = cluster.try_run(0, "WITH CONSISTENCY stale GET before");
+    assert_eq!(stale.expect("a reply").text(), "1");
+
+    std::fs::remove_file(&junk).expect("room");
+    cluster.await_some("it goes on", |cluster| {
+        (cluster.try_run(0, "SET after 1") == Some(ok())).then_some(())
+    });
+    assert_eq!(
+        cluster.try_run(0, "GET after").expect("a reply").text(),
+        "1"
+    );
+    cluster.expect_equal_digests();
+    assert!(cluster.is_running(0));
+}

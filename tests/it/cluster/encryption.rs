@@ -1,0 +1,91 @@
+//! What nodes say to each other, and who can hear it.
+
+use crate::kit::{Cluster, Value, bulk, ok};
+
+const MARKER: &str = "nobody-else-is-to-read-this";
+
+/// Nodes on machines of their own, begun.
+fn start_cluster(args: &[&str]) -> Option<Cluster> {
+    let mut cluster = Cluster::with_network(3, 1, args)?;
+    cluster.bootstrap(3);
+    Some(cluster)
+}
+
+/// How many packets between nodes show a value that is written and read through a follower.
+fn plaintext_packets(cluster: &Cluster) -> usize {
+    cluster.network().sniff_for(MARKER);
+    let follower = cluster.follower();
+    for number in 0..10 {
+        let written = cluster
+            .connect(follower)
+            .run(&format!("SET key:{number} {MARKER}"));
+        assert_eq!(written, ok());
+    }
+    for node in 0..3 {
+        assert_eq!(cluster.connect(node).run("GET key:9"), bulk(MARKER));
+    }
+    cluster.network().sniffed_count()
+}
+
+#[test]
+fn cluster_secret_encrypts_peer_traffic() {
+    let open = ["--cluster-secret", "", "--cluster-insecure", "yes"];
+    let Some(cluster) = start_cluster(&open) else {
+        return;
+    };
+    assert!(plaintext_packets(&cluster) > 0, "nothing was listened to");
+    let cluster = start_cluster(&[]).expect("as before");
+    assert_eq!(plaintext_packets(&cluster), 0);
+}
+
+/// Gives a running node its secrets.
+fn set_secrets(cluster: &Cluster, node: usize, secret: &str, old: &str) {
+    let set = [
+        "CONFIG",
+        "SET",
+        "cluster-secret",
+        secret,
+        "cluster-secret-old",
+        old,
+    ];
+    assert_eq!(cluster.connect(node).call(&set).expect("a reply"), ok());
+}
+
+#[test]
+fn the_secret_is_rotated_node_by_node() {
+    let Some(mut cluster) = Cluster::with_network(4, 1, &[]) else {
+        return;
+    };
+    cluster.bootstrap(3);
+    let old = "of the test";
+    for node in 0..3 {
+        set_secrets(&cluster, node, "another", old);
+        // Every connection to and from it is made anew: those who know one secret and those who know two.
+        cluster.kill(node);
+        cluster.start(
+            node,
+            &["--cluster-secret", "another", "--cluster-secret-old", old],
+        );
+        cluster.wait_for_all(3);
+    }
+    // A node that knows the old one alone is still taken, until that is over.
+    let join = ["--join", &cluster.address(0)];
+    cluster.start(3, &join);
+    cluster.wait_for_all(4);
+    let id = cluster.field(3, "raft_node_id");
+    let removed = cluster.connect(0).run(&format!("RAFT REMOVEPEER {id}"));
+    assert_eq!(removed, ok());
+    cluster.kill(3);
+    cluster.wipe(3);
+    for node in 0..3 {
+        set_secrets(&cluster, node, "another", "another");
+    }
+    cluster.start(3, &join);
+    cluster.await_some("it is told why", |cluster| {
+        let output = cluster.output(3);
+        output.contains("cluster-secret mismatch").then_some(())
+    });
+    assert_eq!(cluster.field(3, "raft_voters"), "");
+    let reply = cluster.connect(0).run("CONFIG GET cluster-secret-old");
+    assert!(!matches!(&reply, Value::Array(reply) if reply.contains(&bulk("another"))));
+}

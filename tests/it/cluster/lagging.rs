@@ -1,0 +1,98 @@
+//! A node that comes back to a cluster in which much was written meanwhile says how far it is.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::kit::{Cluster, Value, eventually, field, ok};
+
+/// Writes while a node is down: several times what its apply backlog holds, in entries and in bytes.
+const WRITES: usize = 400;
+const PADDING_BYTES: usize = 45_000;
+
+/// Takes some milliseconds to apply. Lua is optimized in every build, so the time to catch up is the same in all.
+const SLOW_SET: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
+
+/// What a client waits for at the very most, on a busy machine.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a node may need for what it has missed before it says that it is behind.
+const LOADING_AFTER: Duration = Duration::from_millis(500);
+
+const READY: &str = "ready to accept connections";
+
+fn write_backlog(cluster: &Cluster, node: usize) {
+    let mut connection = cluster.connect(node);
+    let padding = "x".repeat(PADDING_BYTES);
+    for write in 0..WRITES {
+        let words = ["EVAL", SLOW_SET, "1", "key", &write.to_string(), &padding];
+        let done = || connection.call(&words).expect("a reply") == ok();
+        // A busy machine may lose its leader.
+        eventually("the key is written", done);
+    }
+}
+
+#[test]
+fn a_lagging_node_reports_loading_until_it_is_ready() {
+    let mut cluster = Cluster::of_three(&[]);
+    let lagging = cluster.follower();
+    assert!(cluster.output(lagging).contains(READY));
+    cluster.stop(lagging);
+    write_backlog(&cluster, cluster.leader());
+    cluster.start(lagging, &[]);
+    // Asked apart: what is read below may have to wait until all is here.
+    let (endpoint, is_ready) = (cluster.endpoint(lagging), Arc::new(AtomicBool::new(false)));
+    let stop_flag = is_ready.clone();
+    let loading = std::thread::spawn(move || {
+        let (mut loading, mut longest) = (0, Duration::ZERO);
+        while !stop_flag.load(Ordering::SeqCst) {
+            let started = Instant::now();
+            let info = endpoint.open(REPLY_TIMEOUT);
+            let info = info.and_then(|mut started| started.call(&["INFO", "persistence"]));
+            let is_loading = |info: Value| field(&info.text(), "loading") == Some("1");
+            loading += usize::from(info.is_ok_and(is_loading));
+            longest = longest.max(started.elapsed());
+        }
+        (loading, longest)
+    });
+    let mut refused = 0;
+    let begun = Instant::now();
+    loop {
+        // What it had said before it was asked holds.
+        let ready = cluster.output(lagging).contains(READY);
+        let started = Instant::now();
+        let reply = cluster.try_run(lagging, "GET key");
+        assert!(started.elapsed() < REPLY_TIMEOUT, "{reply:?}");
+        let flag = cluster.info(lagging, "persistence", "loading");
+        match reply {
+            Some(Value::Error(text)) => {
+                assert!(text.starts_with("LOADING "), "{text}");
+                assert!(!ready, "it said that it was ready");
+                refused += 1;
+            }
+            Some(value) => {
+                assert_eq!(value.text(), (WRITES - 1).to_string());
+                if ready {
+                    assert_eq!(flag, "0");
+                    break;
+                }
+            }
+            // Its port is not open yet.
+            None => {}
+        }
+        assert!(begun.elapsed() < Duration::from_secs(120), "never ready");
+    }
+    is_ready.store(true, Ordering::SeqCst);
+    let (loading, longest) = loading.join().expect("it ends");
+    let output = cluster.output(lagging);
+    eprintln!(
+        "ready after {:?}: {refused} refused, {loading} times loading",
+        begun.elapsed()
+    );
+    // Where all of it came at once, the node answers once that is applied, and is ready then.
+    assert!(loading > 0 || longest > LOADING_AFTER, "{output}");
+    assert!(
+        output.contains("catching up: applied log entry "),
+        "{output}"
+    );
+}

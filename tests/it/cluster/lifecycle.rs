@@ -1,0 +1,363 @@
+//! How a cluster begins, grows, shrinks and comes back.
+
+use std::time::Duration;
+
+use crate::kit::{Cluster, Value, bulk, eventually, ok};
+
+fn node_id(cluster: &Cluster, node: usize) -> String {
+    cluster.field(node, "raft_node_id")
+}
+
+/// The ids of a list, as in `raft_voters`.
+fn ids(cluster: &Cluster, node: usize, list: &str) -> Vec<String> {
+    let text = cluster.field(node, list);
+    let ids = text.split(',').filter(|id| !id.is_empty());
+    ids.map(String::from).collect()
+}
+
+fn expect_voters(cluster: &Cluster, nodes: &[usize]) {
+    let mut expected: Vec<String> = nodes.iter().map(|node| node_id(cluster, *node)).collect();
+    expected.sort();
+    for node in nodes {
+        cluster.await_some(&format!("{nodes:?} are the voters on {node}"), |cluster| {
+            let mut found = ids(cluster, *node, "raft_voters");
+            found.sort();
+            (found == expected).then_some(())
+        });
+    }
+}
+
+#[test]
+fn three_nodes_bootstrap_with_cluster_peers() {
+    for cores in [1, 5] {
+        let mut cluster = Cluster::on_loopback(3, cores, &[]);
+        cluster.bootstrap(3);
+        expect_voters(&cluster, &[0, 1, 2]);
+        let leader = cluster.leader();
+        for node in 0..3 {
+            let mut connection = cluster.connect(node);
+            let key = format!("key:{node}");
+            assert_eq!(connection.run(&format!("SET {key} {node}")), ok());
+            for other in 0..3 {
+                let found = cluster.connect(other).run(&format!("GET {key}"));
+                assert_eq!(found, bulk(node.to_string()), "{key} through {other}");
+            }
+            let reported = connection.run("RAFT LEADER");
+            assert_eq!(reported, bulk(cluster.address(leader)));
+        }
+        cluster.expect_equal_digests();
+    }
+}
+
+#[test]
+fn bootstrap_waits_for_all_expected_nodes() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let peers = cluster.peers(3);
+    let args = ["--cluster-peers", &peers, "--expect", "3"];
+    // The one that would begin comes last, so nothing begins before.
+    cluster.start(2, &args);
+    cluster.start(1, &args);
+    cluster.connect(1);
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(cluster.field(1, "raft_voters"), "");
+    let refused = cluster.connect(1).run("SET a 1");
+    assert!(
+        matches!(&refused, Value::Error(text) if text.starts_with("LOADING")),
+        "{refused:?}"
+    );
+    cluster.start(0, &args);
+    cluster.wait_for_all(3);
+    expect_voters(&cluster, &[0, 1, 2]);
+}
+
+#[test]
+fn two_of_three_bootstrap_and_the_third_joins_later() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let peers = cluster.peers(3);
+    let args = ["--cluster-peers", &peers, "--expect", "2"];
+    cluster.start(0, &args);
+    cluster.start(1, &args);
+    cluster.wait_for_all(2);
+    assert_eq!(cluster.connect(0).run("SET a 1"), ok());
+    cluster.start(2, &args);
+    cluster.wait_for_all(3);
+    expect_voters(&cluster, &[0, 1, 2]);
+    assert_eq!(cluster.connect(2).run("GET a"), bulk("1"));
+}
+
+#[test]
+fn a_node_joins_and_becomes_a_voter() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    // One node alone is a cluster that others join.
+    cluster.start(0, &[]);
+    assert_eq!(cluster.connect(0).run("SET a 1"), ok());
+    for node in 1..4 {
+        // Any member will do.
+        let member = cluster.address(node - 1);
+        cluster.start(node, &["--join", &member]);
+        cluster.wait_for_all(node + 1);
+    }
+    expect_voters(&cluster, &[0, 1, 2, 3]);
+    assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
+    // And it counts: without two of four there is no quorum, without one there is.
+    cluster.kill(0);
+    let survivor = cluster.leader();
+    assert_eq!(cluster.connect(survivor).run("SET a 2"), ok());
+    assert_eq!(cluster.connect(3).run("GET a"), bulk("2"));
+}
+
+#[test]
+fn restarts_need_no_flags() {
+    let mut cluster = Cluster::of_three(&[]);
+    assert_eq!(cluster.connect(1).run("SET a 1"), ok());
+    let before: Vec<String> = (0..3).map(|node| node_id(&cluster, node)).collect();
+    for node in 0..3 {
+        match node {
+            0 => drop(cluster.stop(node)),
+            _ => cluster.kill(node),
+        }
+    }
+    for node in 0..3 {
+        cluster.start(node, &[]);
+    }
+    cluster.wait_for_all(3);
+    let after: Vec<String> = (0..3).map(|node| node_id(&cluster, node)).collect();
+    assert_eq!(before, after);
+    expect_voters(&cluster, &[0, 1, 2]);
+    assert_eq!(cluster.connect(2).run("GET a"), bulk("1"));
+}
+
+#[test]
+fn a_node_rejoins_at_another_port() {
+    let mut cluster = Cluster::of_three(&[]);
+    let node = cluster.follower();
+    let (id, before) = (node_id(&cluster, node), cluster.address(node));
+    cluster.stop(node);
+    cluster.move_port(node);
+    cluster.start(node, &[]);
+    cluster.wait_for_all(3);
+    assert_eq!(node_id(&cluster, node), id);
+    let after = cluster.address(node);
+    for other in 0..3 {
+        cluster.await_some("the new address is known", |cluster| {
+            let slots = format!("{:?}", cluster.try_run(other, "RAFT PEERS"));
+            let (old, new) = (
+                slots.contains(&debug_bytes(&before)),
+                slots.contains(&debug_bytes(&after)),
+            );
+            (new && !old).then_some(())
+        });
+    }
+    expect_voters(&cluster, &[0, 1, 2]);
+}
+
+/// As it shows up in the debug form of a reply.
+fn debug_bytes(address: &str) -> String {
+    let bytes: Vec<String> = address.bytes().map(|byte| byte.to_string()).collect();
+    bytes.join(", ")
+}
+
+#[test]
+fn a_wiped_node_joins_as_a_new_one() {
+    let mut cluster = Cluster::of_three(&[]);
+    let node = cluster.follower();
+    let before = node_id(&cluster, node);
+    cluster.kill(node);
+    cluster.wipe(node);
+    let leader = cluster.leader();
+    assert_eq!(cluster.connect(leader).run("SET a 1"), ok());
+    cluster.await_some("the log begins behind a checkpoint", |cluster| {
+        cluster.try_run(leader, "SET b 1")?;
+        cluster.try_run(leader, "RAFT SNAPSHOT")?;
+        (cluster.field(leader, "raft_purged_index") != "0").then_some(())
+    });
+    let member = cluster.address(leader);
+    cluster.start(node, &["--join", &member]);
+    cluster.wait_for_all(3);
+    let after = node_id(&cluster, node);
+    assert_ne!(before, after);
+    expect_voters(&cluster, &[0, 1, 2]);
+    assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
+    for other in 0..3 {
+        assert!(!ids(&cluster, other, "raft_voters").contains(&before));
+    }
+    // It was sent a checkpoint, and both ends know that.
+    assert_ne!(cluster.field(leader, "raft_snapshots_sent"), "0");
+    assert_eq!(cluster.field(leader, "raft_snapshots_taken"), "0");
+    assert_ne!(cluster.field(node, "raft_snapshots_taken"), "0");
+    // The cluster is the same.
+    let id = cluster.field(leader, "raft_cluster_id");
+    assert!(id.len() == 40 && id != "0".repeat(40), "{id}");
+    for other in 0..3 {
+        cluster.await_some("the cluster's id is known", |cluster| {
+            (cluster.field(other, "raft_cluster_id") == id).then_some(())
+        });
+        let shard = cluster.connect(other).run("CLUSTER MYSHARDID");
+        assert_eq!(shard, bulk(&id));
+    }
+}
+
+/// 8 MiB at 64 KiB a second take longer than anything is waited for.
+#[test]
+fn checkpoint_send_rate_limits_the_transfer() {
+    let rate = ["--checkpoint-send-rate", "64kb"];
+    // Large values on a busy disk are to unseat no leader: another one has the whole log.
+    let slow_election = ["--cluster-election-ms", "2000"];
+    let mut cluster = Cluster::on_loopback(3, 1, &[rate, slow_election].concat());
+    cluster.bootstrap(3);
+    let (leader, node) = (cluster.leader(), cluster.follower());
+    cluster.kill(node);
+    cluster.wipe(node);
+    let value = "v".repeat(512 * 1024);
+    let mut connection = cluster.connect(leader);
+    for n in 0..16 {
+        let key = format!("key:{n}");
+        assert_eq!(connection.call(&["SET", &key, &value]).unwrap(), ok());
+    }
+    cluster.await_some("the log begins behind a checkpoint", |cluster| {
+        cluster.try_run(leader, "SET b 1")?;
+        cluster.try_run(leader, "RAFT SNAPSHOT")?;
+        (cluster.field(leader, "raft_purged_index") != "0").then_some(())
+    });
+    cluster.start(node, &["--join", &cluster.address(leader)]);
+    cluster.await_some("it is a learner", |cluster| {
+        (!cluster.field(leader, "raft_learners").is_empty()).then_some(())
+    });
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(cluster.field(leader, "raft_snapshots_sent"), "0");
+    let faster = "CONFIG SET checkpoint-send-rate 0";
+    assert_eq!(connection.run(faster), ok());
+    cluster.await_some("it is sent", |cluster| {
+        (cluster.field(leader, "raft_snapshots_sent") != "0").then_some(())
+    });
+    cluster.wait_for_all(3);
+    let size = connection.run("DBSIZE");
+    assert_eq!(cluster.connect(node).run("DBSIZE"), size);
+}
+
+/// A lost disk behind a script that gives all nodes the same flags at every start.
+#[test]
+fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
+    let mut cluster = Cluster::of_three(&[]);
+    // The one that would begin a cluster if it did not ask first.
+    let peers = cluster.peers(3);
+    assert_eq!(cluster.connect(1).run("SET a 1"), ok());
+    let before = node_id(&cluster, 0);
+    cluster.kill(0);
+    cluster.wipe(0);
+    cluster.start(0, &["--cluster-peers", &peers, "--expect", "3"]);
+    cluster.wait_for_all(3);
+    assert_ne!(before, node_id(&cluster, 0));
+    assert_eq!(cluster.connect(0).run("GET a"), bulk("1"));
+    expect_voters(&cluster, &[0, 1, 2]);
+}
+
+#[test]
+fn a_membership_change_waits_for_a_leader() {
+    let mut cluster = Cluster::of_three(&[]);
+    let leader = cluster.leader();
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.start(leader, &[]);
+    eventually("no leader is known", || {
+        let sent_at = std::time::Instant::now();
+        let reply = cluster.try_run(leader, "RAFT DEMOTE 1");
+        let has_no_leader = reply.is_some_and(|reply| reply.is_error("CLUSTERDOWN no leader"));
+        assert!(!has_no_leader || sent_at.elapsed().as_millis() >= 1900);
+        has_no_leader
+    });
+}
+
+#[test]
+fn membership_commands_work_through_any_node() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    cluster.bootstrap(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    // Waits to be taken in.
+    cluster.start(3, &["--join", &cluster.address(leader)]);
+    cluster.wait_for_all(4);
+    let mut connection = cluster.connect(follower);
+    let id = node_id(&cluster, 3);
+    assert_eq!(connection.run(&format!("RAFT DEMOTE {id}")), ok());
+    cluster.await_some("a learner", |cluster| {
+        (ids(cluster, follower, "raft_learners") == [id.clone()]).then_some(())
+    });
+    // A learner has all data too.
+    assert_eq!(connection.run("SET a 1"), ok());
+    assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
+    assert_eq!(
+        connection.run(&format!("RAFT PROMOTE {}", cluster.address(3))),
+        ok()
+    );
+    expect_voters(&cluster, &[0, 1, 2, 3]);
+    // From the one that goes, as from any other.
+    assert_eq!(cluster.connect(3).run(&format!("RAFT TRANSFER {id}")), ok());
+    cluster.await_some("it leads", |cluster| (cluster.leader() == 3).then_some(()));
+    assert_eq!(connection.run("SET a 2"), ok());
+    // It may just have been elected, for others to hear of a little later.
+    eventually("the lead goes back", || {
+        let transfer = format!("RAFT TRANSFER {}", cluster.address(leader));
+        connection.run(&transfer) == ok()
+    });
+    cluster.await_some("it leads", |cluster| {
+        (cluster.leader() == leader).then_some(())
+    });
+    assert_eq!(connection.run(&format!("RAFTREMOVEPEER {id}")), ok());
+    cluster.stop(3);
+    expect_voters(&cluster, &[0, 1, 2]);
+    assert_eq!(connection.run("GET a"), bulk("2"));
+    let refused = connection.run(&format!("RAFT PROMOTE {id}"));
+    assert!(matches!(refused, Value::Error(_)), "{refused:?}");
+    // What was removed stays out, whatever it remembers.
+    cluster.start(3, &[]);
+    std::thread::sleep(Duration::from_secs(2));
+    expect_voters(&cluster, &[0, 1, 2]);
+    assert_eq!(connection.run("SET a 3"), ok());
+}
+
+#[test]
+fn the_leader_can_be_removed() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    cluster.bootstrap(4);
+    let leader = cluster.leader();
+    let id = node_id(&cluster, leader);
+    let follower = cluster.follower();
+    let mut connection = cluster.connect(follower);
+    assert_eq!(connection.run("SET a 1"), ok());
+    assert_eq!(connection.run(&format!("RAFT REMOVEPEER {id}")), ok());
+    cluster.await_some("another leads", |cluster| {
+        let others = (0..4).filter(|node| *node != leader);
+        let leads = |node: &usize| cluster.field(*node, "raft_role") == "leader";
+        others.into_iter().find(leads)
+    });
+    assert_eq!(connection.run("SET a 2"), ok());
+    assert_eq!(connection.run("GET a"), bulk("2"));
+    // A follower hears of it a little later.
+    cluster.await_some("three are left", |cluster| {
+        (ids(cluster, follower, "raft_voters").len() == 3).then_some(())
+    });
+}
+
+#[test]
+fn raft_addpeer_adds_waiting_nodes() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    cluster.start(0, &[]);
+    cluster.connect(0);
+    // Waits for a cluster that does not have it yet: nobody at that address.
+    let unreachable = "127.0.0.1:1";
+    for node in 1..3 {
+        cluster.start(node, &["--join", unreachable]);
+        cluster.connect(node);
+    }
+    let mut connection = cluster.connect(0);
+    let learner = format!("RAFT ADDPEER {} LEARNER", cluster.address(1));
+    assert_eq!(connection.run(&learner), ok());
+    let voter = format!("RAFTADDPEER {}", cluster.address(2));
+    assert_eq!(connection.run(&voter), ok());
+    cluster.await_some("two voters", |cluster| {
+        (ids(cluster, 0, "raft_voters").len() >= 2).then_some(())
+    });
+    assert_eq!(connection.run("SET a 1"), ok());
+    for node in 0..3 {
+        assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
+    }
+}

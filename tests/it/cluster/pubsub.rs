@@ -1,0 +1,145 @@
+//! What is published on one node is heard on all, in order, whoever leads and whoever is gone.
+
+use std::time::Duration;
+
+use crate::kit::{Cluster, Connection, Value, eventually, integer};
+
+/// A connection to a node that listens to a channel.
+fn subscribe(cluster: &Cluster, node: usize, channel: &str) -> Connection {
+    let mut connection = cluster.connect(node);
+    connection.run(&format!("SUBSCRIBE {channel}"));
+    connection
+}
+
+fn text_of(message: &Value) -> String {
+    match message.elements() {
+        [kind, _, text] if kind.text() == "message" => text.text(),
+        _ => panic!("no message: {message:?}"),
+    }
+}
+
+#[test]
+fn every_node_delivers_each_publishers_messages_in_order() {
+    const MESSAGES: usize = 500;
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    cluster.bootstrap(3);
+    let mut subscribers: Vec<_> = (0..6)
+        .map(|at| subscribe(&cluster, at % 3, "news"))
+        .collect();
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let mut publisher = cluster.connect(node);
+            scope.spawn(move || {
+                let line = |number| format!("PUBLISH news {node}:{number}");
+                let lines: Vec<String> = (0..MESSAGES).map(line).collect();
+                for reply in publisher.pipeline(&lines).expect("replies") {
+                    assert_eq!(reply, integer(6));
+                }
+            });
+        }
+        for subscriber in &mut subscribers {
+            scope.spawn(move || {
+                let mut next = [0; 3];
+                for _ in 0..3 * MESSAGES {
+                    let text = text_of(&subscriber.reply().expect("a message"));
+                    let (node, number) = text.split_once(':').unwrap();
+                    let next = &mut next[node.parse::<usize>().unwrap()];
+                    assert_eq!(number.parse(), Ok(*next), "of node {node}");
+                    *next += 1;
+                }
+            });
+        }
+    });
+    for node in 0..3 {
+        let mut connection = cluster.connect(node);
+        let numsub = connection.run("PUBSUB NUMSUB news");
+        assert_eq!(numsub.elements()[1], integer(6), "node {node}");
+        let channels = connection.run("PUBSUB CHANNELS");
+        assert_eq!(channels.elements().len(), 1, "node {node}");
+        assert_eq!(connection.run("SPUBLISH news x"), integer(0));
+    }
+}
+
+/// Also within a transaction, and while the leader is killed and comes back.
+#[test]
+fn pubsub_works_across_a_failover() {
+    let mut cluster = Cluster::of_three(&[]);
+    let leader = cluster.leader();
+    let [one, other] = [1, 2].map(|step| (leader + step) % 3);
+    let (mut news, mut switches) = (
+        subscribe(&cluster, one, "news"),
+        subscribe(&cluster, one, "+switch-master"),
+    );
+    let mut publisher = cluster.connect(other);
+    cluster.kill(leader);
+    // No leader is needed for it.
+    assert_eq!(publisher.run("PUBLISH news 1"), integer(1));
+    assert_eq!(text_of(&news.reply().unwrap()), "1");
+    let port = |node: usize| cluster.address(node).replace(':', " ");
+    let next = cluster.leader();
+    let switched = format!("mymaster {} {}", port(leader), port(next));
+    assert_eq!(text_of(&switches.reply().unwrap()), switched);
+    let found = publisher.run("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
+    let found: Vec<String> = found.elements().iter().map(Value::text).collect();
+    assert_eq!(found.join(" "), port(next));
+    let lines = ["MULTI", "SET k v", "PUBLISH news 2", "EXEC"];
+    let replies = publisher.pipeline(&lines).unwrap();
+    assert_eq!(replies[3].elements()[1], integer(1));
+    assert_eq!(text_of(&news.reply().unwrap()), "2");
+    cluster.start(leader, &[]);
+    cluster.wait_for_all(3);
+    let mut on_restarted = subscribe(&cluster, leader, "news");
+    eventually("the node that came back hears", || {
+        publisher.run("PUBLISH news 3") == integer(2)
+    });
+    // What was queued for the node while it was down may arrive after the subscription.
+    let mut received = std::iter::repeat_with(|| text_of(&on_restarted.reply().unwrap()));
+    let first_new = received.find(|text| text != "1" && text != "2");
+    assert_eq!(first_new.unwrap(), "3");
+}
+
+/// A node that stands still is waited for once, for a bounded time, and gets what waits when it goes on.
+#[test]
+fn a_stalled_node_does_not_block_publishers() {
+    let mut cluster = Cluster::of_three(&[]);
+    let follower = cluster.follower();
+    let other = (0..3).find(|node| *node != follower).unwrap();
+    let mut on_paused = subscribe(&cluster, follower, "news");
+    let mut on_running = subscribe(&cluster, other, "news");
+    let mut publisher = cluster.connect(other);
+    assert_eq!(publisher.run("PUBLISH news 0"), integer(2));
+    cluster.pause(follower);
+    for number in 1..200 {
+        // Nobody knows of the one that listens there.
+        assert_eq!(publisher.run(&format!("PUBLISH news {number}")), integer(1));
+    }
+    let numsub = publisher.run("PUBSUB NUMSUB news");
+    assert_eq!(numsub.elements()[1], integer(1));
+    cluster.resume(follower);
+    for subscriber in [&mut on_running, &mut on_paused] {
+        for number in 0..200 {
+            assert_eq!(text_of(&subscriber.reply().unwrap()), number.to_string());
+        }
+    }
+    eventually("it is counted again", || {
+        std::thread::sleep(Duration::from_millis(10));
+        publisher.run("PUBLISH news more") == integer(2)
+    });
+}
+
+#[test]
+fn every_node_sends_keyspace_notifications_when_it_applies_a_write() {
+    let cluster = Cluster::of_three(&["--notify-keyspace-events", "E$"]);
+    let mut subscribers = [0, 1, 2].map(|node| subscribe(&cluster, node, "__keyevent@0__:set"));
+    cluster.connect(1).run("SET told 1");
+    for subscriber in &mut subscribers {
+        loop {
+            // The kit writes while a cluster begins, and a node may be behind.
+            let key = text_of(&subscriber.reply().unwrap());
+            if key != "kit:alive" {
+                assert_eq!(key, "told");
+                break;
+            }
+        }
+    }
+}

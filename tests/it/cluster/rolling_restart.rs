@@ -1,0 +1,117 @@
+//! A node that is stopped leaves the lead to another one, and nobody is turned away.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::failover::await_writes;
+use super::heartbeats::StopOnDrop;
+use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, encode, ok};
+
+/// Writers beside each of the other nodes.
+const WRITERS: usize = 4;
+
+/// Requests that a client of the node itself has sent when that is told to stop.
+const PIPELINE: usize = 500;
+
+/// Writes without a pause until it is over. No write may be refused.
+fn write(endpoint: &NodeEndpoint, number: usize, acknowledged: &AtomicU64, stopping: &AtomicBool) {
+    let mut connection = endpoint.open(TEST_TIMEOUT).expect("a node that serves");
+    for step in 0u64.. {
+        if stopping.load(Ordering::SeqCst) {
+            break;
+        }
+        let key = format!("load:{number}:{}", step % 100);
+        let reply = connection.call(&["SET", &key, "x"]);
+        assert_eq!(reply.expect("a reply"), ok(), "behind {step} others");
+        acknowledged.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+/// Stops a node under load, and starts it again. Returns whether it transferred the leadership, so
+/// that nobody had to wait for an election timeout.
+fn restart(cluster: &mut Cluster, node: usize) -> bool {
+    let (acknowledged, stopping) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let output = std::thread::scope(|scope| {
+        let _stop = StopOnDrop(stopping);
+        for other in (0..3).filter(|other| *other != node) {
+            for number in 0..WRITERS {
+                let endpoint = cluster.endpoint(other);
+                scope.spawn(move || {
+                    write(&endpoint, other * WRITERS + number, acknowledged, stopping)
+                });
+            }
+        }
+        let mut client = cluster.connect(node);
+        await_writes(acknowledged);
+        let mut requests = Vec::new();
+        for number in 0..PIPELINE {
+            encode(&["SET", &format!("own:{number}"), "x"], &mut requests);
+        }
+        client.send(&requests).expect("it listens");
+        let output = cluster.stop(node);
+        // What was sent before is answered, and then it is over.
+        let replies = client.read_to_end().expect("an end");
+        assert_eq!(
+            String::from_utf8_lossy(&replies),
+            "+OK\r\n".repeat(PIPELINE)
+        );
+        await_writes(acknowledged);
+        output
+    });
+    assert_ne!(cluster.leader(), node);
+    cluster.start(node, &[]);
+    cluster.wait_for_all(3);
+    let is_transfer =
+        |line: &str| line.contains("leadership transferred to") && line.ends_with("for shutdown");
+    output.lines().any(is_transfer)
+}
+
+/// Stops the leader under load, again and again. A transfer may time out on a busy machine.
+fn restart_leader_repeatedly(count: usize) {
+    let mut cluster = Cluster::of_three(&[]);
+    let stop_leader = |_: &usize| {
+        let leader = cluster.leader();
+        restart(&mut cluster, leader)
+    };
+    let transfers = (0..count).filter(stop_leader).count();
+    assert!(
+        transfers > count / 2,
+        "{transfers} transfers in {count} stops"
+    );
+}
+
+#[test]
+fn stopping_the_leader_transfers_leadership_and_rejects_no_write() {
+    restart_leader_repeatedly(5);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn thirty_leader_stops_reject_no_write() {
+    restart_leader_repeatedly(30);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn thirty_rolling_restarts_reject_no_write() {
+    let mut cluster = Cluster::of_three(&[]);
+    // Each rolling restart stops a leader at least once.
+    let transfers = (0..90)
+        .filter(|step| restart(&mut cluster, step % 3))
+        .count();
+    assert!(transfers > 15, "{transfers} transfers");
+}
+
+/// Nobody is left to take over: the last ones stop all the same, and what they had is there again.
+#[test]
+fn a_whole_cluster_stops_and_restarts() {
+    let mut cluster = Cluster::of_three(&[]);
+    assert_eq!(cluster.connect(0).run("SET a 1"), ok());
+    for node in 0..3 {
+        cluster.stop(node);
+    }
+    for node in 0..3 {
+        cluster.start(node, &[]);
+    }
+    cluster.wait_for_all(3);
+    assert_eq!(cluster.connect(1).run("GET a").text(), "1");
+}

@@ -1,0 +1,253 @@
+//! What a script publishes reaches each subscriber once, and the script learns how many there are.
+
+use crate::kit::{
+    Cluster, Connection, Server, Value, bulk, command, eventually, format_reply, integer, ok,
+};
+
+/// Publishes the new value of a counter to its key's channel, and stores the count of subscribers.
+const COUNT_UP: &str = "local n = redis.call('incr', 'n')
+    redis.call('set', 'heard', redis.call('publish', KEYS[1], n)) return n";
+
+fn subscriber(mut connection: Connection, line: &str) -> Connection {
+    assert!(matches!(connection.run(line), Value::Array(_)), "{line}");
+    connection
+}
+
+fn next_text(subscriber: &mut Connection) -> String {
+    let message = subscriber.reply().expect("a message");
+    message.elements().last().unwrap().text()
+}
+
+/// Fails if anything but the answer to `PING` comes.
+#[track_caller]
+fn expect_no_more(subscriber: &mut Connection) {
+    assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
+}
+
+fn count_up(connection: &mut Connection) -> Value {
+    connection.call(&["EVAL", COUNT_UP, "1", "news"]).unwrap()
+}
+
+/// `connect` takes the number of a node.
+fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection) {
+    let mut connection = connect(0);
+    let mut eval = |script: &str, rest: &[&str]| {
+        let reply = connection.call(&[&["EVAL", script], rest].concat());
+        format_reply(&reply.unwrap())
+    };
+    let by_key = "return redis.call('publish', KEYS[1], 'm')";
+    let computed = "return redis.call('PUBLISH', KEYS[1] .. 's', 'm')";
+    let as_redisson = "return redis.call(ARGV[1], ARGV[2], 'm')";
+    // Other channels than below: a lagging node may apply these after its clients have subscribed.
+    assert_eq!(eval(by_key, &["1", "early"]), ":0");
+    assert_eq!(eval(computed, &["1", "early"]), ":0");
+    // Some land on other cores.
+    let mut plain: Vec<_> = (0..6)
+        .map(|at| subscriber(connect(at % 3), "SUBSCRIBE news"))
+        .collect();
+    let mut pattern = subscriber(connect(1), "PSUBSCRIBE n*");
+    let mut shard = subscriber(connect(2), "SSUBSCRIBE news");
+    assert_eq!(eval(by_key, &["1", "news"]), ":7");
+    assert_eq!(eval(by_key, &["1", "other"]), ":0");
+    assert_eq!(eval(as_redisson, &["0", "PUBLISH", "news"]), ":7");
+    assert_eq!(eval(as_redisson, &["0", "SPUBLISH", "news"]), ":1");
+    let numsub = "return {redis.call('pubsub', 'numsub', unpack(ARGV)), redis.call('pubsub', 'shardnumsub', ARGV[1])}";
+    assert_eq!(
+        eval(numsub, &["0", "news", "none"]),
+        "[[news :6 none :0] [news :1]]"
+    );
+    // Other channels have 1 if anybody may listen.
+    assert_eq!(eval(computed, &["1", "new"]), ":1");
+    assert_eq!(eval(computed, &["1", "other"]), ":1");
+    assert_eq!(
+        eval(
+            "return redis.call('pub' .. 'lish', KEYS[1], 'm')",
+            &["1", "other"]
+        ),
+        ":1"
+    );
+
+    let read = [
+        "EVAL_RO",
+        "return redis.call('pubsub', 'numsub', KEYS[1])",
+        "1",
+        "news",
+    ];
+    assert_eq!(format_reply(&connection.call(&read).unwrap()), "[news :6]");
+    let library = "#!lua name=l\nredis.register_function('tell', function(keys)
+        return redis.call('publish', keys[1], 'm') end)";
+    assert_eq!(
+        connection.call(&["FUNCTION", "LOAD", library]).unwrap(),
+        bulk("l")
+    );
+    let sha = connection.call(&["SCRIPT", "LOAD", by_key]).unwrap().text();
+    let (by_sha, unsubscribed) = (format!("EVALSHA {sha} 1 news"), "FCALL TELL 1 other");
+    let lines = [
+        &by_sha,
+        unsubscribed,
+        "MULTI",
+        "FCALL tell 1 news",
+        unsubscribed,
+        "EXEC",
+    ];
+    let replies = connection.pipeline(&lines).unwrap();
+    let replies = [&replies[0], &replies[1], &replies[5]].map(format_reply);
+    assert_eq!(replies, [":7", ":0", "[:7 :0]"]);
+    assert_eq!(connection.run("PUBLISH news end"), integer(7));
+    for subscriber in plain.iter_mut().chain([&mut pattern]) {
+        let texts = [(); 6].map(|()| next_text(subscriber));
+        assert_eq!(texts, ["m", "m", "m", "m", "m", "end"]);
+        expect_no_more(subscriber);
+    }
+    assert_eq!(format_reply(&shard.reply().unwrap()), "[smessage news m]");
+    expect_no_more(&mut shard);
+}
+
+#[test]
+fn a_script_counts_the_subscribers_of_one_node() {
+    for cores in [1, 5] {
+        let server = Server::start(cores, &[]);
+        let connect = |_| Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
+        counts_are_exact_for_keys_and_arguments(connect);
+    }
+}
+
+#[test]
+fn a_script_counts_the_subscribers_of_all_nodes() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 4, 2]);
+    cluster.bootstrap(3);
+    let follower = cluster.follower();
+    counts_are_exact_for_keys_and_arguments(|at| cluster.connect((follower + at) % 3));
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
+    const ROUNDS: i64 = 100;
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 4, 1]);
+    cluster.bootstrap(3);
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let mut news = subscriber(cluster.connect(node), "SUBSCRIBE news");
+            let mut reader = cluster.connect(node);
+            assert_eq!(reader.run("CLIENT CONSISTENCY stale"), ok());
+            scope.spawn(move || {
+                for round in 1..=ROUNDS {
+                    assert_eq!(next_text(&mut news), round.to_string());
+                    assert!(reader.run("GET n").text().parse::<i64>().unwrap() >= round);
+                    assert_eq!(next_text(&mut news), "plain");
+                }
+                expect_no_more(&mut news);
+            });
+        }
+        let mut publishers = [0, 1, 2].map(|node| cluster.connect(node));
+        for round in 1..=ROUNDS {
+            let publisher = &mut publishers[round as usize % 3];
+            assert_eq!(count_up(publisher), integer(round));
+            assert_eq!(publisher.run("PUBLISH news plain"), integer(3));
+        }
+    });
+    assert_eq!(cluster.connect(0).run("GET heard"), bulk("3"));
+    cluster.expect_equal_digests();
+}
+
+/// The node that took the scripts is killed; its log, and what it has missed, are replayed when it is back.
+#[test]
+fn each_committed_message_arrives_once_and_none_from_a_replay() {
+    let mut cluster = Cluster::of_three(&["--notify-keyspace-events", "E$"]);
+    let (leader, survivor) = (cluster.leader(), cluster.follower());
+    let mut news = subscriber(cluster.connect(survivor), "SUBSCRIBE news");
+    let mut doomed = cluster.connect(leader);
+    doomed
+        .send(&command(&["EVAL", COUNT_UP, "1", "news"]).repeat(500))
+        .unwrap();
+    assert_eq!(doomed.reply().unwrap(), integer(1));
+    cluster.kill(leader);
+    cluster.leader();
+    let mut connection = cluster.connect(survivor);
+    let last = count_up(&mut connection).int();
+    for number in 1..=last {
+        assert_eq!(next_text(&mut news), number.to_string());
+    }
+    // It cannot be known whether a node that does not answer has subscribers.
+    let unsubscribed = [
+        "EVAL",
+        "return redis.call('publish', KEYS[1], 'm')",
+        "1",
+        "nobody",
+    ];
+    assert_eq!(connection.call(&unsubscribed).unwrap(), integer(1));
+
+    cluster.start(leader, &[]);
+    let mut late = cluster.await_some("a subscription", |cluster| {
+        let mut late = cluster
+            .endpoint(leader)
+            .open(crate::kit::TEST_TIMEOUT)
+            .ok()?;
+        let confirmed = late.call(&["SUBSCRIBE", "news"]).ok()?;
+        matches!(confirmed, Value::Array(_)).then_some(late)
+    });
+    assert_eq!(
+        format_reply(&late.run("SUBSCRIBE __keyevent@0__:incrby")),
+        "[subscribe __keyevent@0__:incrby :2]"
+    );
+    assert_eq!(count_up(&mut connection), integer(last + 1));
+    assert_eq!(next_text(&mut late), "n");
+    for subscriber in [&mut news, &mut late] {
+        assert_eq!(next_text(subscriber), (last + 1).to_string());
+        expect_no_more(subscriber);
+    }
+    eventually("the count is exact again", || {
+        connection.call(&unsubscribed).unwrap() == integer(0)
+    });
+    cluster.expect_equal_digests();
+}
+
+/// Neither a witness nor an eventual database has the script in a log.
+#[test]
+fn script_messages_work_with_a_witness_and_an_eventual_database() {
+    let mut cluster = Cluster::on_loopback(3, 1, &["--eventual-databases", "15"]);
+    let peers = cluster.peers(3);
+    for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
+        cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
+    }
+    cluster.wait_for_all(3);
+    let mut subscribers = [0, 1, 2].map(|node| subscriber(cluster.connect(node), "SUBSCRIBE news"));
+    let mut connection = cluster.connect(1);
+    assert_eq!(count_up(&mut connection), integer(1));
+    assert_eq!(connection.run("GET heard"), bulk("3"));
+    assert_eq!(connection.run("PUBLISH news 2"), integer(3));
+    assert_eq!(connection.run("SELECT 15"), ok());
+    eventually("the database is loaded", || {
+        connection.run("GET k") == Value::Nil
+    });
+    let publish = [
+        "EVAL",
+        "return redis.call('publish', KEYS[1], 3)",
+        "1",
+        "news",
+    ];
+    assert_eq!(
+        connection.call(&publish).unwrap(),
+        integer(1),
+        "it waits for no other node"
+    );
+    // No census is taken for it, or left over for the next script.
+    let queued = "EVAL return(redis.call('publish','nobody','')) 0";
+    assert_eq!(
+        format_reply(
+            &connection
+                .pipeline(&["MULTI", queued, "EXEC", "SELECT 0"])
+                .unwrap()[2]
+        ),
+        "[:1]"
+    );
+    assert_eq!(connection.call(&publish).unwrap(), integer(3));
+    for subscriber in &mut subscribers {
+        assert_eq!(
+            [(); 4].map(|()| next_text(subscriber)),
+            ["1", "2", "3", "3"]
+        );
+        expect_no_more(subscriber);
+    }
+}

@@ -1,0 +1,341 @@
+//! Three nodes: what they promise of each other's copies. Digests, `durability all`, WAIT, WAITAOF.
+
+use std::time::{Duration, Instant};
+
+use crate::kit::{Cluster, Connection, Value, bulk, command, encode, eventually, integer, ok};
+
+/// Far above the waits that are asked for, for a crowded machine; far below those without an end.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// Three nodes: with one shard, with two, and with three beside a core for Raft.
+fn start_cluster() -> Cluster {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 2, 4]);
+    cluster.bootstrap(3);
+    cluster
+}
+
+fn connections(cluster: &Cluster) -> Vec<Connection> {
+    (0..3).map(|node| cluster.connect(node)).collect()
+}
+
+/// Who leads, and the other two.
+fn roles(cluster: &Cluster) -> (usize, [usize; 2]) {
+    let leader = cluster.leader();
+    (leader, [(leader + 1) % 3, (leader + 2) % 3])
+}
+
+/// What `RAFT DIGEST` says: state, agreed index, mismatch.
+fn digest(connection: &mut Connection) -> (String, i64, String) {
+    let report = connection.run("RAFT DIGEST");
+    let report = report.elements();
+    let agreed = match &report[3] {
+        Value::Int(index) => *index,
+        _ => 0,
+    };
+    let mismatch = match &report[5] {
+        Value::Nil => String::new(),
+        other => other.text(),
+    };
+    (report[1].text(), agreed, mismatch)
+}
+
+/// Writes of many kinds, over shards, through one node after the other.
+fn load(cluster: &Cluster, round: usize) {
+    for node in 0..3 {
+        let mut connection = cluster.connect(node);
+        let lines = (0..100).flat_map(|n| {
+            [
+                format!("SET key:{round}:{n} value"),
+                format!("MSET a:{n} {round} b:{n} {node} c:{n} 3"),
+                format!("RPUSH list:{n} {round}"),
+                format!("SADD set:{} {n} {round}", n % 7),
+                format!("ZADD zset {n} member:{n}"),
+                format!("SPOP set:{}", n % 5),
+                format!("RENAME a:{n} renamed:{}", n % 11),
+                format!("SORT set:{} BY b:* GET c:* GET # STORE sorted:{n}", n % 7),
+                format!("SET gone:{n} x PX 50"),
+            ]
+        });
+        let replies = connection.pipeline(&lines.collect::<Vec<_>>());
+        for reply in replies.expect("replies") {
+            let is_refusal = reply.is_error("") && !reply.is_error("ERR no such key");
+            assert!(!is_refusal, "{reply:?}");
+        }
+    }
+}
+
+#[test]
+fn digests_agree_under_load_and_detect_a_corrupted_replica() {
+    let cluster = start_cluster();
+    let mut connections = connections(&cluster);
+    let mut seen = 0;
+    for round in 0..4 {
+        load(&cluster, round);
+        eventually("a later index at which all agree, known to all", || {
+            let report: Vec<_> = connections.iter_mut().map(digest).collect();
+            for (_, _, mismatch) in &report {
+                assert_eq!(mismatch, "", "in round {round}");
+            }
+            let all = report
+                .iter()
+                .all(|(state, agreed, _)| state == "ok" && *agreed > seen);
+            if all {
+                seen = report.iter().map(|one| one.1).max().unwrap_or(0);
+            }
+            all
+        });
+    }
+    // The node with one shard, whichever role it has.
+    assert_eq!(connections[0].run("DEBUG SPOIL key:1:5"), ok());
+    let mut round = 4;
+    eventually("an alarm on every node", || {
+        load(&cluster, round);
+        round += 1;
+        connections.iter_mut().all(|one| digest(one).0 == "alarm")
+    });
+    for connection in &mut connections {
+        let (_, _, mismatch) = digest(connection);
+        assert!(mismatch.starts_with("at index "), "{mismatch}");
+        // A node that had not told yet is not named.
+        let is_named = |node: &usize| mismatch.contains(&cluster.address(*node));
+        let named = (0..3).filter(is_named).count();
+        assert!(is_named(&0) && named >= 2, "{mismatch}");
+    }
+    for node in 0..3 {
+        assert_eq!(cluster.field(node, "raft_digest_alarm"), "1");
+    }
+}
+
+#[test]
+fn only_the_leader_proposes_expiry() {
+    let cluster = start_cluster();
+    let (leader, followers) = roles(&cluster);
+    let mut connections = connections(&cluster);
+    let size = connections[leader].run("DBSIZE");
+    let forwarded = |node| cluster.number(node, "raft_batches_forwarded");
+    let is_clean = |_| {
+        let before = followers.map(forwarded);
+        for n in 0..50 {
+            let line = format!("SET brief:{n} x PX 20");
+            assert_eq!(connections[leader].run(&line), ok());
+        }
+        for connection in &mut connections {
+            eventually("keys past due are gone from every node", || {
+                connection.run("DBSIZE") == size
+            });
+        }
+        followers.map(forwarded) == before
+    };
+    // Right after the bootstrap a follower may forward batches of its own: its limit for scripts.
+    let rounds: Vec<bool> = (0..10).map(is_clean).collect();
+    assert!(rounds.windows(3).any(|run| run == [true; 3]), "{rounds:?}");
+}
+
+/// A leader that nobody hears any more reads on for as long as nobody else can lead, and no longer.
+#[test]
+fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
+    let times = [
+        "--cluster-heartbeat-ms",
+        "100",
+        "--cluster-election-ms",
+        "2000",
+    ];
+    let args = [&times[..], &["--read-lease", "yes"]].concat();
+    let mut cluster = Cluster::of_three(&args);
+    let (leader, mut followers) = roles(&cluster);
+    let (heartbeat, lease) = (Duration::from_millis(100), Duration::from_secs(3));
+    let mut connection = cluster.connect(leader);
+    assert_eq!(connection.run("SET key 1"), ok());
+    let value = bulk("1");
+    eventually("a read while the lease lasts", || {
+        let started = Instant::now();
+        followers.iter().for_each(|node| cluster.pause(*node));
+        let read = connection.run("GET key");
+        // The lease counts from a heartbeat before `started`.
+        let in_time = started.elapsed() < lease - 2 * heartbeat;
+        assert!(!in_time || read == value, "without a round: {read:?}");
+        if !in_time {
+            // The machine stood still: another node may be elected now.
+            followers.iter().for_each(|node| cluster.resume(*node));
+            let (leader, others) = roles(&cluster);
+            (connection, followers) = (cluster.connect(leader), others);
+            eventually("reads again", || connection.run("GET key") == value);
+        }
+        in_time
+    });
+    std::thread::sleep(lease + Duration::from_millis(500));
+    let refused = connection.run("GET key");
+    assert!(refused.is_error("CLUSTERDOWN"), "{refused:?}");
+    followers.iter().for_each(|node| cluster.resume(*node));
+    eventually("a round, or a new lease", || {
+        connection.run("GET key") == value
+    });
+    assert_eq!(connection.run("CONFIG SET read-lease no"), ok());
+    assert_eq!(connection.run("GET key"), value);
+}
+
+fn expect_all_voters(connections: &mut [Connection]) {
+    for connection in connections {
+        eventually("all voters again", || {
+            connection.run("SET key again") == ok()
+        });
+    }
+}
+
+/// Whether writes at `all`, while a voter stands still, wait for it through each of `nodes`, and
+/// writes of others are done before them. False: the machine stood still for so long that it was
+/// known before that a voter is missing, or that they waited their time.
+fn are_overtaken(cluster: &Cluster, connections: &mut [Connection], nodes: [usize; 2]) -> bool {
+    let started = Instant::now();
+    for node in nodes {
+        let increment = command(&["INCR", "key"]);
+        connections[node].send(&increment).expect("sent");
+    }
+    let mut overtaken = true;
+    for node in nodes {
+        // On the same core.
+        assert_eq!(cluster.connect(node).run("SET besides 1"), ok());
+        overtaken &= connections[node].is_quiet();
+    }
+    for node in nodes {
+        let reply = connections[node].reply().expect("a reply");
+        assert!(started.elapsed() < WAIT_MAX, "{reply:?}");
+        let waited = reply.is_error("UNCERTAIN the write is committed on a quorum");
+        assert!(waited || reply.is_error("NOREPLICAS"), "{reply:?}");
+        overtaken &= waited;
+    }
+    overtaken
+}
+
+#[test]
+fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
+    let mut cluster = start_cluster();
+    let (leader, followers) = roles(&cluster);
+    let [paused, other] = followers;
+    let mut connections = connections(&cluster);
+    for (node, connection) in connections.iter_mut().enumerate() {
+        assert_eq!(connection.run("CLIENT DURABILITY all"), ok());
+        assert_eq!(connection.run("SET key all"), ok(), "through node {node}");
+        // Mixed in one pipeline: replies keep their order, and each is its own.
+        let lines = [
+            "SET key 1",
+            "WITH DURABILITY high INCR key",
+            "GET key",
+            "INCR key",
+            "GET key",
+        ];
+        let replies = connection.pipeline(&lines).expect("replies");
+        let expected = [ok(), integer(2), bulk("2"), integer(3), bulk("3")];
+        assert_eq!(replies, expected);
+        assert_eq!(connection.run("MULTI"), ok());
+        connection.run("INCR key");
+        assert_eq!(connection.run("EXEC"), Value::Array(vec![Value::Int(4)]));
+    }
+    eventually(
+        "writes at all are on their way when the voter stands still",
+        || {
+            cluster.pause(paused);
+            let overtaken = are_overtaken(&cluster, &mut connections, [leader, other]);
+            if !overtaken {
+                cluster.resume(paused);
+                expect_all_voters(&mut connections);
+            }
+            overtaken
+        },
+    );
+    for node in [leader, other] {
+        eventually("a definite error", || {
+            connections[node].run("INCR key").is_error("NOREPLICAS")
+        });
+        let before = connections[node].run("GET key");
+        assert!(connections[node].run("INCR key").is_error("NOREPLICAS"));
+        assert_eq!(connections[node].run("MULTI"), ok());
+        connections[node].run("INCR key");
+        assert!(connections[node].run("EXEC").is_error("NOREPLICAS"));
+        assert_eq!(
+            connections[node].run("GET key"),
+            before,
+            "nothing was written"
+        );
+        assert_eq!(
+            connections[node].run("WITH DURABILITY high SET lower 1"),
+            ok()
+        );
+        // Reads in the pipeline of a refused write are answered.
+        let replies = connections[node].pipeline(&["INCR key", "GET key"]);
+        let replies = replies.expect("replies");
+        assert!(replies[0].is_error("NOREPLICAS"), "{replies:?}");
+        assert_eq!(replies[1], before);
+    }
+    cluster.resume(paused);
+    expect_all_voters(&mut connections);
+}
+
+#[test]
+fn wait_counts_the_other_nodes_that_have_a_write() {
+    let mut cluster = start_cluster();
+    let (leader, [paused, other]) = roles(&cluster);
+    let mut connections = connections(&cluster);
+    let acks = |local, others| Value::Array(vec![Value::Int(local), Value::Int(others)]);
+    for connection in &mut connections {
+        // At once where nothing was written, and where all have it.
+        assert_eq!(connection.run("WAIT 2 0"), Value::Int(2));
+        assert_eq!(connection.run("CLIENT DURABILITY low"), ok());
+        for n in 0..20 {
+            assert_eq!(connection.run(&format!("SET key {n}")), ok());
+            assert_eq!(connection.run("WAIT 2 0"), Value::Int(2));
+        }
+        assert_eq!(connection.run("SET key synced"), ok());
+        assert_eq!(connection.run("WAITAOF 1 2 0"), acks(1, 2));
+        assert_eq!(connection.run("WAITAOF 1 0 0"), acks(1, 0));
+    }
+    cluster.pause(paused);
+    for node in [leader, other] {
+        let connection = &mut connections[node];
+        assert_eq!(connection.run("SET key 2"), ok());
+        assert_eq!(connection.run("WAIT 1 0"), Value::Int(1));
+        assert_eq!(connection.run("WAITAOF 1 1 0"), acks(1, 1));
+        // The core goes on with everybody else, however long one waits, and forgets who goes away.
+        let mut waiting = cluster.connect(node);
+        assert_eq!(waiting.run("SET key 2"), ok());
+        waiting.send(&command(&["WAIT", "2", "0"])).expect("sent");
+        assert_eq!(cluster.connect(node).run("SET besides 1"), ok());
+        assert!(waiting.is_quiet(), "two nodes do not have it");
+        drop(waiting);
+        for (line, expected) in [
+            ("WAIT 2 400", Value::Int(1)),
+            ("WAITAOF 1 2 400", acks(1, 1)),
+        ] {
+            let started = Instant::now();
+            assert_eq!(connection.run(line), expected, "{line}");
+            let elapsed = started.elapsed();
+            assert!(
+                elapsed >= Duration::from_millis(400),
+                "{line}: after {elapsed:?}"
+            );
+            assert!(elapsed < WAIT_MAX, "{line}: after {elapsed:?}");
+        }
+    }
+    // For ever ends when the node is back.
+    let mut requests = Vec::new();
+    for words in [
+        &["SET", "key", "3"][..],
+        &["WAIT", "2", "0"],
+        &["GET", "key"],
+    ] {
+        encode(words, &mut requests);
+    }
+    connections[other].send(&requests).expect("sent");
+    assert_eq!(connections[other].reply().expect("a reply"), ok());
+    // One that goes away meanwhile is forgotten.
+    let mut disconnected = cluster.connect(leader);
+    assert_eq!(disconnected.run("SET key 3"), ok());
+    disconnected
+        .send(&command(&["WAIT", "2", "0"]))
+        .expect("sent");
+    drop(disconnected);
+    std::thread::sleep(Duration::from_millis(1200));
+    cluster.resume(paused);
+    assert_eq!(connections[other].reply().expect("a reply"), Value::Int(2));
+    assert_eq!(connections[other].reply().expect("a reply"), bulk("3"));
+}

@@ -1,0 +1,296 @@
+//! Cuts and flips in the files of a node that is down: a write that was never finished is cut,
+//! anything else that is not as it was written is refused, with its place named.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use memchr::memmem::{find, rfind};
+
+use super::SEED_VARIABLE;
+use crate::kit::{
+    Node, NodeExit, SeededRng, Value, bulk, free_port, ok, run_to_exit, seed_from_env,
+};
+
+const ARGS: [&str; 6] = [
+    "--cores",
+    "1",
+    "--log-segment-size",
+    "1mb",
+    "--durability",
+    "high",
+];
+
+/// How the node that wrote the files ended.
+#[derive(Clone, Copy, PartialEq)]
+enum StopMode {
+    Kill,
+    Stop,
+}
+
+/// A directory in which keys 0 to `count` were set one by one, with a checkpoint behind the first
+/// `saved` of them.
+fn populated(saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut node = Node::start(directory.path(), &ARGS);
+    let mut connection = node.connect();
+    for number in 0..count {
+        if number == saved && saved > 0 {
+            assert_eq!(connection.run("SAVE"), ok());
+        }
+        let reply = connection.run(&format!("SET key:{number} value:{number}:"));
+        assert_eq!(reply, ok());
+    }
+    match mode {
+        StopMode::Kill => node.kill(),
+        StopMode::Stop => drop(node.stop()),
+    }
+    directory
+}
+
+fn copy_of(directory: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().expect("a directory");
+    let status = Command::new("cp")
+        .args(["-a", "--sparse=always"])
+        .arg(directory.join("."))
+        .arg(copy.path())
+        .status();
+    assert!(status.is_ok_and(|status| status.success()), "a copy");
+    copy
+}
+
+fn expect_refusal(directory: &Path) -> NodeExit {
+    let exit = run_to_exit(directory, free_port(), &ARGS);
+    assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
+    exit
+}
+
+/// The keys that a node on `directory` serves, which must be the first so many; and what it said.
+fn recover(directory: &Path) -> (usize, String) {
+    let mut node = Node::start(directory, &ARGS);
+    let mut connection = node.connect();
+    let size = connection.run("DBSIZE");
+    let Value::Int(count) = size else {
+        panic!("DBSIZE is {size:?}:\n{}", node.output());
+    };
+    for number in 0..count {
+        let value = connection.run(&format!("GET key:{number}"));
+        assert_eq!(value, bulk(format!("value:{number}:")));
+    }
+    (count as usize, node.stop())
+}
+
+fn segment(directory: &Path) -> PathBuf {
+    directory.join("log/0000000000000001.segment")
+}
+
+/// Where the record of a key lies in the segment.
+fn offset_of(path: &Path, number: usize) -> u64 {
+    let bytes = fs::read(path).expect("a segment");
+    let value = format!("value:{number}:");
+    rfind(&bytes, value.as_bytes()).expect("the record") as u64
+}
+
+fn flip(path: &Path, offset: u64) {
+    let file = File::options().read(true).write(true).open(path);
+    let file = file.expect("a file to damage");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).expect("a byte");
+    file.write_all_at(&[byte[0] ^ 0x10], offset)
+        .expect("a flipped byte");
+}
+
+#[test]
+fn a_truncated_log_tail_is_recovered_with_a_notice() {
+    let original = populated(0, 50, StopMode::Kill);
+    let tail = offset_of(&segment(original.path()), 49);
+    for length in [tail - 60, tail, tail + 3] {
+        let copy = copy_of(original.path());
+        let path = segment(copy.path());
+        let file = File::options().write(true).open(&path).expect("a segment");
+        file.set_len(length).expect("a cut");
+        let (count, output) = recover(copy.path());
+        assert_eq!(count, 49, "{output}");
+        assert!(output.contains("truncated the log's tail"), "{output}");
+        assert!(output.contains("0000000000000001.segment"), "{output}");
+        assert!(output.contains("offset="), "{output}");
+        // What is written behind the cut stays.
+        let mut node = Node::start(copy.path(), &ARGS);
+        let reply = node.connect().run("SET key:49 value:49:");
+        assert_eq!(reply, ok());
+        node.kill();
+        assert_eq!(recover(copy.path()).0, 50);
+    }
+}
+
+#[test]
+fn a_torn_last_write_is_truncated() {
+    let original = populated(0, 50, StopMode::Kill);
+    let path = segment(original.path());
+    flip(&path, offset_of(&path, 49));
+    let (count, output) = recover(original.path());
+    assert_eq!(count, 49, "{output}");
+    assert!(output.contains("truncated the log's tail"), "{output}");
+}
+
+#[test]
+fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
+    let original = populated(0, 50, StopMode::Kill);
+    for number in [0, 1, 20, 48] {
+        let copy = copy_of(original.path());
+        let path = segment(copy.path());
+        flip(&path, offset_of(&path, number));
+        let output = expect_refusal(copy.path()).output;
+        for part in [
+            "data corruption",
+            "0000000000000001.segment",
+            "byte",
+            "index",
+        ] {
+            assert!(output.contains(part), "record {number}, {part}: {output}");
+        }
+        // A refusal changes nothing: the next start says the same.
+        let again = expect_refusal(copy.path()).output;
+        let last = |output: &str| output.lines().last().map(String::from);
+        assert_eq!(last(&output), last(&again));
+    }
+}
+
+#[test]
+fn truncation_of_a_cleanly_closed_log_is_refused() {
+    let original = populated(0, 20, StopMode::Stop);
+    let path = segment(original.path());
+    let length = offset_of(&path, 19);
+    let file = File::options().write(true).open(&path).expect("a segment");
+    file.set_len(length).expect("a cut");
+    let output = expect_refusal(original.path()).output;
+    assert!(output.contains("closed cleanly"), "{output}");
+}
+
+#[test]
+fn a_bit_flip_in_a_checkpoint_is_refused_with_its_row() {
+    let original = populated(30, 40, StopMode::Kill);
+    let mut damaged = 0;
+    for file in files(&original.path().join("checkpoint")) {
+        let bytes = fs::read(&file).expect("a file");
+        let Some(at) = find(&bytes, b"value:17:") else {
+            continue;
+        };
+        flip(&file, at as u64);
+        damaged += 1;
+    }
+    assert_eq!(damaged, 1, "one table has the row");
+    let output = expect_refusal(original.path()).output;
+    for part in ["data corruption", "checkpoint", "row"] {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+}
+
+#[test]
+fn a_missing_checkpoint_with_a_purged_log_is_refused() {
+    let original = populated(30, 40, StopMode::Kill);
+    fs::remove_dir_all(original.path().join("checkpoint")).expect("it goes");
+    let output = expect_refusal(original.path()).output;
+    assert!(
+        output.contains("the entries between are missing"),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_missing_log_with_a_checkpoint_is_refused() {
+    let original = populated(30, 40, StopMode::Kill);
+    fs::remove_dir_all(original.path().join("log")).expect("it goes");
+    let output = expect_refusal(original.path()).output;
+    assert!(output.contains("log files are missing"), "{output}");
+}
+
+/// Wherever a bit flips: the node serves everything, or cuts a last write that it says was torn,
+/// or refuses. It never serves anything else.
+#[test]
+fn a_bit_flip_anywhere_is_harmless_or_refused() {
+    let seed = seed_from_env(SEED_VARIABLE);
+    eprintln!("flips: {SEED_VARIABLE}={seed}");
+    let mut random = SeededRng::new(seed);
+    let original = populated(30, 60, StopMode::Kill);
+    let (mut refusals, mut truncations) = (0, 0);
+    for _ in 0..24 {
+        let copy = copy_of(original.path());
+        let (path, offset) = random_offset(copy.path(), &mut random);
+        flip(&path, offset);
+        let location = format!("{} at {offset}", path.display());
+        let mut node = Node::start(copy.path(), &ARGS);
+        if let Err(exit) = node.connect_or_exit() {
+            assert_eq!(exit.status.code(), Some(1), "{location}: {}", exit.output);
+            assert!(exit.output.contains("quorate: "), "{}", exit.output);
+            refusals += 1;
+            continue;
+        }
+        drop(node);
+        let (count, output) = recover(copy.path());
+        // The second start finds the cut made.
+        truncations += usize::from(count == 59);
+        assert!(
+            matches!(count, 59 | 60),
+            "{count} keys, {location}: {output}"
+        );
+    }
+    eprintln!("flips: {refusals} refused, {truncations} cut");
+}
+
+/// fjall takes a row whose end is damaged for the torn end of its journal: the row and all behind it
+/// are gone.
+#[test]
+fn a_lost_node_id_or_vote_is_refused() {
+    let original = populated(3, 6, StopMode::Kill);
+    for (row, missing) in [
+        ("node-id", "this node's id is missing"),
+        ("vote", "the vote is missing"),
+    ] {
+        let copy = copy_of(original.path());
+        let path = copy.path().join("meta/0.jnl");
+        let bytes = fs::read(&path).expect("a journal");
+        let row = find(&bytes, row.as_bytes()).expect("the row");
+        let mode = find(&bytes[row..], b"FJL").expect("the mark at its end");
+        flip(&path, (row + mode) as u64);
+        let expect_error = |what: &str| {
+            let output = expect_refusal(copy.path()).output;
+            let is_reported = output.contains("data corruption: ") && output.contains(what);
+            assert!(is_reported, "{what}: {output}");
+        };
+        expect_error("writes are present");
+        // Without the count, by what is missing.
+        fs::remove_file(copy.path().join("meta.count")).expect("it goes");
+        expect_error(missing);
+    }
+}
+
+/// A byte that means something: zeros that were never written are left out.
+fn random_offset(directory: &Path, random: &mut SeededRng) -> (PathBuf, u64) {
+    let files = files(directory);
+    loop {
+        let path = random.pick(&files);
+        let bytes = fs::read(path).expect("a file");
+        let mode = bytes.iter().rposition(|byte| *byte != 0);
+        let Some(mode) = mode else { continue };
+        let offset = random.below(mode as u64 + 1);
+        if bytes[offset as usize] != 0 || random.one_in(20) {
+            return (path.clone(), offset);
+        }
+    }
+}
+
+/// All files below a directory, in a settled order.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        match path.is_dir() {
+            true => found.extend(files(&path)),
+            false => found.push(path),
+        }
+    }
+    found.sort();
+    found
+}

@@ -1,0 +1,104 @@
+//! What `redis-server` dumps is restored here.
+
+use crate::kit::{Redis, SeededRng, TestClient, Value, for_each_core_count, ok};
+
+/// Values of each kind, and for each way in which Redis may hold them.
+const VALUES: usize = 60;
+
+/// Settings of Redis with which collections are small ones, or never.
+const LIMIT_VALUES: [&str; 2] = ["512", "0"];
+
+const LIMIT_NAMES: [&str; 4] = [
+    "hash-max-listpack-entries",
+    "zset-max-listpack-entries",
+    "set-max-intset-entries",
+    "list-max-listpack-size",
+];
+
+/// How a value is made and read.
+const KINDS: [(&str, &str); 5] = [
+    ("SET k", "GET k"),
+    ("RPUSH k", "LRANGE k 0 -1"),
+    ("SADD k", "SORT k ALPHA"),
+    ("HSET k", "HGETALL k"),
+    ("ZADD k", "ZRANGE k 0 -1 WITHSCORES"),
+];
+
+/// A number of any size, or a text: short, longer, or so long that Redis compresses it.
+fn element(rng: &mut SeededRng, only_numbers: bool) -> Vec<u8> {
+    let kind = if only_numbers { 0 } else { rng.below(8) };
+    match kind {
+        0..4 => {
+            let number = rng.next() as i64 >> rng.below(64);
+            number.to_string().into_bytes()
+        }
+        4..6 => vec![b'a' + rng.below(26) as u8; rng.below(80) as usize],
+        6 => (0..rng.below(300)).map(|_| rng.next() as u8).collect(),
+        _ => vec![b'x'; 5000 + rng.below(20_000) as usize],
+    }
+}
+
+fn create_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
+    let words = KINDS[kind].0.split(' ');
+    let mut command: Vec<Vec<u8>> = words.map(|word| word.as_bytes().to_vec()).collect();
+    let count = if kind == 0 { 1 } else { 1 + rng.below(40) };
+    let only_numbers = rng.one_in(3);
+    for _ in 0..count {
+        match kind {
+            3 => command.push(element(rng, only_numbers)),
+            4 => {
+                let infinite = rng.one_in(20);
+                // Of so few digits that Redis 7.0 prints it as 7.2 does.
+                let score = (rng.next() as i64 >> (20 + rng.below(44))) as f64 / 8.0;
+                let score = if infinite { f64::INFINITY } else { score };
+                command.push(score.to_string().into_bytes());
+            }
+            _ => {}
+        }
+        command.push(element(rng, only_numbers));
+    }
+    command
+}
+
+/// A value as it is read; fields of a hash are in no order.
+fn read(client: &mut TestClient, kind: usize) -> Vec<Vec<Vec<u8>>> {
+    let reply = client.run(KINDS[kind].1);
+    if kind == 0 {
+        return vec![vec![reply.bytes().to_vec()]];
+    }
+    let bytes = |values: &[Value]| values.iter().map(|value| value.bytes().to_vec()).collect();
+    let size = if kind == 3 { 2 } else { 1 };
+    let mut elements: Vec<_> = reply.elements().chunks(size).map(bytes).collect();
+    if kind == 3 {
+        elements.sort();
+    }
+    elements
+}
+
+#[test]
+fn redis_dumps_restore_to_equal_values() {
+    let redis = Redis::start();
+    for_each_core_count(|server| {
+        let (mut ours, mut theirs) = (server.client(), TestClient::connect(redis.port()));
+        let mut rng = SeededRng::new(1);
+        for setting in LIMIT_VALUES {
+            for name in LIMIT_NAMES {
+                // A list's nodes have at least one element.
+                let value = if name.starts_with("list") && setting == "0" {
+                    "1"
+                } else {
+                    setting
+                };
+                assert_eq!(theirs.run(&format!("CONFIG SET {name} {value}")), ok());
+            }
+            for kind in (0..KINDS.len()).cycle().take(KINDS.len() * VALUES) {
+                theirs.run("DEL k");
+                theirs.call(&create_command(&mut rng, kind));
+                let dump = theirs.run("DUMP k");
+                let restore: [&[u8]; 5] = [b"RESTORE", b"k", b"0", dump.bytes(), b"REPLACE"];
+                assert_eq!(ours.call(&restore), ok(), "{dump:?}");
+                assert_eq!(read(&mut ours, kind), read(&mut theirs, kind), "{dump:?}");
+            }
+        }
+    });
+}

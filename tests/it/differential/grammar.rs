@@ -1,0 +1,285 @@
+//! What random steps are made of.
+
+use std::fmt;
+
+use crate::kit::SeededRng;
+
+use super::server::ComparedServer;
+
+/// The keys that commands name: two for lists, two for sorted sets. Redis up to 7.0 does not look at
+/// who waits when a value of another type takes a key's place.
+pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Commands with the kinds of their arguments: `k` any key, `l` one of a list, `z` one of a sorted set, `m`
+/// member, `n` small number, `e` end of a list, `x` a script that pushes to two keys, `t` a key of a stream, `c` a
+/// consumer, `C` a
+/// script that counts; a word in brackets is left out at random; anything else stands for itself.
+pub const WRITING: &[&str] = &[
+    "RPUSH l m [m] [m]",
+    "LPUSH l m [m] [m]",
+    "RPUSH l m m m m",
+    "RPUSHX l m",
+    "LPOP l",
+    "RPOP l n",
+    "LREM l 0 m",
+    "LMOVE l l e e",
+    "RPOPLPUSH l l",
+    "LTRIM l 1 -1",
+    "DEL k",
+    "DEL k k",
+    "RENAME l l",
+    "RENAME z z",
+    "RENAMENX l l",
+    "COPY l l REPLACE",
+    "COPY z z",
+    "SORT k ALPHA STORE l",
+    "ZADD z n m",
+    "ZADD z n m n m n m",
+    "ZINCRBY z n m",
+    "ZPOPMIN z",
+    "ZREM z m",
+    "ZUNIONSTORE z 2 z z",
+    "ZRANGESTORE z z 0 n",
+    "EXPIRE k 0",
+    "MOVE k 1",
+    "SWAPDB 0 1",
+    "FLUSHALL",
+    "EVAL x 2 l z m",
+];
+
+pub const BLOCKING: &[&str] = &[
+    "BLPOP l 0",
+    "BLPOP l l l 0",
+    "BRPOP l l 0",
+    "BLMOVE l l e e 0",
+    "BRPOPLPUSH l l 0",
+    "BLMPOP 0 2 l l e",
+    "BLMPOP 0 1 l e COUNT n",
+    "BZPOPMIN z z 0",
+    "BZPOPMAX z 0",
+    "BZMPOP 0 2 z z MIN COUNT n",
+    "XREAD BLOCK 0 STREAMS k $",
+    "XREAD COUNT 1 BLOCK 0 STREAMS k k 0 $",
+    "BLPOP l -1",
+    "BLPOP l",
+];
+
+/// Streams with a group. None goes: Redis has another error for who waits then since 7.2, and gives him all
+/// streams that he asked for.
+pub const GROUPS: &[&str] = &[
+    "XADD t 1-* n m",
+    "XADD t 1-* n m",
+    "XADD t 1-* n m",
+    "XGROUP CREATE t g 0 MKSTREAM",
+    "XGROUP CREATE t g $ MKSTREAM",
+    "XGROUP SETID t g 0",
+    "XGROUP DELCONSUMER t g c",
+    "XREADGROUP GROUP g c COUNT 1 STREAMS t >",
+    "XREADGROUP GROUP g c STREAMS t 0",
+    "XACK t g 1-0 1-1 1-2 1-3",
+    "XPENDING t g",
+    "XCLAIM t g c 0 1-0 1-1",
+    "XAUTOCLAIM t g c 0 0 COUNT 2",
+    "XRANGE t - +",
+    "XDEL t 1-1",
+    "XTRIM t MAXLEN 1",
+];
+
+pub const GROUPS_BLOCKING: &[&str] = &[
+    "XREADGROUP GROUP g c BLOCK 0 STREAMS t >",
+    "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS t >",
+    "XREAD BLOCK 0 STREAMS t $",
+];
+
+/// What eventual databases take, on one node.
+pub const EVENTUAL: &[&str] = &[
+    "SET k m",
+    "SET k n",
+    "SET k n",
+    "SET k m NX",
+    "SET k n XX GET",
+    "SET k m EX 100",
+    "SET k n KEEPTTL",
+    "SETEX k 100 n",
+    "PSETEX k 100000 m",
+    "SETNX k n",
+    "GETSET k m",
+    "GETDEL k",
+    "GETEX k EX 100",
+    "GETEX k PERSIST",
+    "GET k",
+    "MSET k m k n",
+    "MGET k k k",
+    "INCR k",
+    "INCR k",
+    "DECR k",
+    "INCRBY k n",
+    "DECRBY k n",
+    "STRLEN k",
+    "GETRANGE k 0 0",
+    "DEL k",
+    "DEL k k",
+    "UNLINK k k",
+    "EXISTS k k",
+    "TOUCH k k",
+    "TYPE k",
+    "EXPIRE k 100",
+    "EXPIRE k 100 NX",
+    "PEXPIRE k 200000 GT",
+    "EXPIREAT k 1",
+    "PERSIST k",
+    "DBSIZE",
+    "FLUSHDB",
+    "EVAL C 1 k",
+];
+
+/// Scripts as those that limit rates.
+const COUNTER_SCRIPTS: [&str; 3] = [
+    "return redis.call('INCRBY', KEYS[1], 2)",
+    "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 100) end return n",
+    "redis.call('SET', KEYS[1], 0, 'EX', 100, 'NX') return redis.call('INCR', KEYS[1])",
+];
+
+pub const CHANNELS: &[&str] = &[
+    "SUBSCRIBE k [k] [k]",
+    "PSUBSCRIBE p [p]",
+    "SSUBSCRIBE k",
+    "UNSUBSCRIBE k",
+    "PUNSUBSCRIBE p",
+    "SUNSUBSCRIBE k",
+    "PUBLISH k m",
+    "PUBLISH k m",
+    "PUBLISH k m",
+    "SPUBLISH k m",
+    "PUBSUB NUMSUB k k",
+    "PUBSUB SHARDNUMSUB k",
+    "PUBSUB NUMPAT",
+    "SET k m",
+    "GET k",
+    "RESET",
+];
+
+/// Scripts that make a list ready and a sorted set, in this order or the other one.
+const PUSH_SCRIPTS: [&str; 3] = [
+    "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('ZADD', KEYS[2], 1, 'x', 2, 'y')",
+    "redis.call('RPUSH', KEYS[1], 1) return redis.call('LPOP', KEYS[1])",
+    "redis.call('DEL', KEYS[2]) redis.call('ZADD', KEYS[2], 1, ARGV[1]) \
+     return redis.call('RPUSH', KEYS[1], 'x')",
+];
+
+/// What one client does.
+pub enum Step {
+    /// Sends requests in one piece. A word `@n` stands for the id of client n.
+    Send {
+        client: usize,
+        lines: Vec<Vec<String>>,
+    },
+    /// Closes its connection, and comes again.
+    Reconnect { client: usize },
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Send { client, lines } => {
+                let lines: Vec<String> = lines.iter().map(|line| format!("{line:?}")).collect();
+                write!(out, "{client}: {}", lines.join(" "))
+            }
+            Step::Reconnect { client } => write!(out, "{client} leaves"),
+        }
+    }
+}
+
+impl Step {
+    pub fn random(rng: &mut SeededRng, server: &ComparedServer, template_sets: &[&[&str]]) -> Step {
+        let waiting = server.waiting();
+        let client = rng.below(super::CLIENTS);
+        if waiting.contains(&client) {
+            let has_queued = waiting.iter().any(|one| server.pending(*one) > 1);
+            return Step::for_blocked_client(
+                rng,
+                client,
+                &waiting,
+                has_queued,
+                &template_sets[..1],
+            );
+        }
+        // Somebody must be left to serve the others.
+        let is_last = waiting.len() + 1 == super::CLIENTS;
+        let template_sets = if is_last {
+            &template_sets[..1]
+        } else {
+            template_sets
+        };
+        let is_batch = rng.one_in(3);
+        let count = if is_batch { 1 + rng.below(4) } else { 1 };
+        let mut lines: Vec<_> = (0..count)
+            .map(|_| random_command(rng, template_sets))
+            .collect();
+        // Redis serves who waits between the requests of one piece, and we behind them.
+        if is_batch && template_sets[0] != CHANNELS {
+            lines.insert(0, vec!["MULTI".into()]);
+            lines.push(vec!["EXEC".into()]);
+        }
+        Step::Send { client, lines }
+    }
+
+    /// What becomes of a blocked client. Only one command is queued behind a blocked one at a time: those of two
+    /// clients that are released together may run in either order.
+    fn for_blocked_client(
+        rng: &mut SeededRng,
+        client: usize,
+        waiting: &[usize],
+        has_queued: bool,
+        writing: &[&[&str]],
+    ) -> Step {
+        let mut others = (0..super::CLIENTS).filter(|other| !waiting.contains(other));
+        match rng.below(4) {
+            0 => Step::Reconnect { client },
+            choice if choice == 1 || has_queued => {
+                let mut line = ["CLIENT", "UNBLOCK"].map(String::from).to_vec();
+                line.push(format!("@{client}"));
+                line.extend(rng.one_in(2).then(|| "ERROR".into()));
+                let client = others.next().expect("one who does not wait");
+                Step::Send {
+                    client,
+                    lines: vec![line],
+                }
+            }
+            // Behind the command that waits.
+            _ => Step::Send {
+                client,
+                lines: vec![random_command(rng, writing)],
+            },
+        }
+    }
+}
+
+pub fn random_command(rng: &mut SeededRng, template_sets: &[&[&str]]) -> Vec<String> {
+    let templates = *rng.pick(template_sets);
+    let mut words = Vec::new();
+    for part in rng.pick(templates).split(' ') {
+        let kind = part.trim_start_matches('[').trim_end_matches(']');
+        if kind == part || rng.one_in(2) {
+            words.push(argument(rng, kind));
+        }
+    }
+    words
+}
+
+fn argument(rng: &mut SeededRng, kind: &str) -> String {
+    match kind {
+        "k" => (*rng.pick(&KEYS)).into(),
+        "l" => (*rng.pick(&KEYS[..2])).into(),
+        "z" => (*rng.pick(&KEYS[2..])).into(),
+        "t" => (*rng.pick(&KEYS[..2])).into(),
+        "c" => (*rng.pick(&["one", "two", "three"])).into(),
+        "m" => (*rng.pick(&["x", "y", "z", "12"])).into(),
+        "n" => (1 + rng.below(3u64)).to_string(),
+        "e" => (*rng.pick(&["LEFT", "RIGHT"])).into(),
+        "p" => (*rng.pick(&["*", "a*", "[ab]", "?", "b"])).into(),
+        "x" => (*rng.pick(&PUSH_SCRIPTS)).into(),
+        "C" => (*rng.pick(&COUNTER_SCRIPTS)).into(),
+        other => other.into(),
+    }
+}

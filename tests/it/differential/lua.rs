@@ -1,0 +1,223 @@
+//! Random scripts: what they return, what they leave, and where they fail.
+
+use crate::kit::SeededRng;
+
+use super::grammar::{KEYS, Step, WRITING, random_command};
+
+/// Commands that only scripts send, whose replies show how they become Lua's values.
+const READING: &[&str] = &[
+    "GET k",
+    "STRLEN k",
+    "LRANGE k 0 -1",
+    "LLEN k",
+    "ZRANGE k 0 -1 WITHSCORES",
+    "ZSCORE k m",
+    "SISMEMBER k m",
+    "TYPE k",
+    "EXISTS k k",
+    "MGET k k",
+    "HSET k m m",
+    "HMGET k m m",
+    "INCRBY k n",
+    "APPEND k m",
+    "SET k m NX",
+    "NOSUCH k",
+    "GET",
+    "PING",
+    "ECHO m",
+];
+
+/// A script that a client runs, by its text or its digest.
+pub fn script(rng: &mut SeededRng) -> Step {
+    let mut writer = ScriptWriter {
+        rng,
+        text: String::new(),
+        locals: 0,
+    };
+    writer.body();
+    let text = writer.text;
+    let keys = [*rng.pick(&KEYS), *rng.pick(&KEYS)];
+    let call = match rng.below(6) {
+        0 => "EVAL_RO",
+        _ => "EVAL",
+    };
+    let line = [call, &text, "2", keys[0], keys[1], "7", "text"];
+    Step::Send {
+        client: rng.below(super::CLIENTS),
+        lines: vec![line.map(String::from).to_vec()],
+    }
+}
+
+struct ScriptWriter<'s> {
+    rng: &'s mut SeededRng,
+    text: String,
+    /// Variables `v0`.. that are there, of any kind.
+    locals: usize,
+}
+
+impl ScriptWriter<'_> {
+    fn line(&mut self, line: &str) {
+        self.text.push_str(line);
+        // Errors name the line.
+        self.text.push(if self.rng.one_in(2) { '\n' } else { ' ' });
+    }
+
+    fn body(&mut self) {
+        if self.rng.one_in(6) {
+            self.line("redis.setresp(3)");
+        }
+        for _ in 0..1 + self.rng.below(4) {
+            let line = self.statement(2);
+            self.line(&line);
+        }
+        let value = self.any(3);
+        self.line(&format!("return {value}"));
+    }
+
+    fn statement(&mut self, depth: usize) -> String {
+        if depth == 0 {
+            return self.call();
+        }
+        match self.rng.below(8) {
+            0 => format!(
+                "if {} then {} else {} end",
+                self.boolean(depth - 1),
+                self.statement(depth - 1),
+                self.statement(depth - 1)
+            ),
+            1 => format!(
+                "for i = 1, {} do {} end",
+                self.rng.below(4),
+                self.statement(depth - 1)
+            ),
+            2 => self.call(),
+            3 => {
+                let inner = self.statement(depth - 1);
+                let value = self.any(1);
+                self.declare(&format!("{{pcall(function() {inner} return {value} end)}}"))
+            }
+            _ => {
+                let value = self.any(depth);
+                self.declare(&value)
+            }
+        }
+    }
+
+    /// Of the whole script, although it may be written inside a block: then it is nil outside.
+    fn declare(&mut self, value: &str) -> String {
+        let name = self.locals;
+        self.locals += 1;
+        format!("local v{name} = {value};")
+    }
+
+    fn call(&mut self) -> String {
+        let templates = if self.rng.one_in(2) { READING } else { WRITING };
+        let mut words = random_command(self.rng, &[templates]);
+        if words[0] == "EVAL" {
+            // Not from scripts: what Redis says of it is its own.
+            words = vec!["PING".into()];
+        }
+        let quoted = words.iter().map(|word| match &word[..] {
+            "a" => "KEYS[1]".into(),
+            "b" => "KEYS[2]".into(),
+            _ => format!("'{word}'"),
+        });
+        let quoted: Vec<String> = quoted.collect();
+        let function = if self.rng.one_in(3) { "call" } else { "pcall" };
+        format!("redis.{function}({});", quoted.join(", "))
+    }
+
+    fn any(&mut self, depth: usize) -> String {
+        match self.rng.below(10) {
+            0 | 1 => self.number(depth),
+            2 | 3 => self.string(depth),
+            4 => self.boolean(depth),
+            5 | 6 if depth > 0 => self.table(depth - 1),
+            7 if self.locals > 0 => format!("v{}", self.rng.below(self.locals)),
+            8 => (*self
+                .rng
+                .pick(&["nil", "KEYS", "ARGV", "redis.status_reply('FINE')"]))
+            .into(),
+            _ => self.call().trim_end_matches(';').into(),
+        }
+    }
+
+    fn number(&mut self, depth: usize) -> String {
+        let simple = [
+            "0",
+            "1",
+            "-2",
+            "3.5",
+            "1e15",
+            "7 / 2",
+            "#ARGV",
+            "tonumber(ARGV[1])",
+            "0x1f",
+        ];
+        if depth == 0 || self.rng.one_in(3) {
+            return (*self.rng.pick(&simple)).into();
+        }
+        let (one, other) = (self.number(depth - 1), self.number(depth - 1));
+        match self.rng.below(9) {
+            0 => format!("({one} + {other})"),
+            1 => format!("({one} * {other})"),
+            2 => format!("({one} % 7)"),
+            3 => format!("math.floor({one})"),
+            4 => format!("math.max({one}, {other})"),
+            5 => format!("bit.band({one}, 255)"),
+            6 => format!("#{}", self.string(depth - 1)),
+            7 => format!("(tonumber({}) or 5)", self.string(depth - 1)),
+            _ => format!("select('#', unpack({}))", self.table(depth - 1)),
+        }
+    }
+
+    fn string(&mut self, depth: usize) -> String {
+        let simple = [
+            "'text'", "''", "ARGV[2]", "KEYS[1]", "'12'", "'a\\0b'", "'OK'",
+        ];
+        if depth == 0 || self.rng.one_in(3) {
+            return (*self.rng.pick(&simple)).into();
+        }
+        let text = self.string(depth - 1);
+        match self.rng.below(13) {
+            0 => format!("({text} .. {})", self.number(depth - 1)),
+            1 => format!("string.rep({text}, {})", self.rng.below(4)),
+            2 => format!("string.sub({text}, 2, -1)"),
+            3 => format!("tostring({})", self.number(depth - 1)),
+            4 => format!("string.format('%5.2f|%d|%s|%q', 1.5, 3, {text}, 'q')"),
+            5 => format!("(string.gsub({text}, '[a-t]', '<%0>'))"),
+            6 => format!("redis.sha1hex({text})"),
+            7 => format!("cjson.encode({})", self.table(depth - 1)),
+            8 => format!("cmsgpack.pack({})", self.table(depth - 1)),
+            9 => format!("struct.pack('>I2', {})", self.rng.below(1000)),
+            10 => format!("string.upper({text})"),
+            11 => format!("type({})", self.any(depth - 1)),
+            _ => format!("table.concat({{{text}, 1, 'z'}}, '-')"),
+        }
+    }
+
+    fn boolean(&mut self, depth: usize) -> String {
+        match self.rng.below(5) {
+            0 => "true".into(),
+            1 => "false".into(),
+            2 => format!("({} < {})", self.number(depth), self.number(0)),
+            3 => format!("({} == {})", self.string(depth), self.string(0)),
+            _ => format!("not {}", self.any(depth)),
+        }
+    }
+
+    fn table(&mut self, depth: usize) -> String {
+        let (one, other) = (self.any(depth), self.any(depth));
+        match self.rng.below(10) {
+            0 => "{}".into(),
+            1 => format!("{{{one}, nil, {other}}}"),
+            2 => "{ok = 'FINE'}".into(),
+            3 => "{err = 'MINE is wrong'}".into(),
+            4 => format!("{{double = {}}}", self.number(0)),
+            5 => format!("{{map = {{x = {one}}}}}"),
+            6 => "cjson.decode('[1, 2.5, {\"a\": null}, [], \"t\"]')".into(),
+            7 => "cmsgpack.unpack(cmsgpack.pack({1, 'two', {3}}))".into(),
+            _ => format!("{{{one}, {other}, {}}}", self.any(depth)),
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! One of the two servers, with its clients.
+
+use std::time::{Duration, Instant};
+
+use crate::kit::{Connection, SeededRng, TEST_TIMEOUT, Value, field};
+
+use super::grammar::Step;
+
+/// Longest until all who can answer have answered, above any deadline of a node.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Client {
+    connection: Connection,
+    id: String,
+    protocol: &'static str,
+    /// Requests without a reply yet.
+    pending: usize,
+}
+
+impl Client {
+    fn connect(port: u16, protocol: &'static str) -> Client {
+        let mut connection = Connection::open(port, TEST_TIMEOUT).expect("the server accepts");
+        connection.run(&format!("HELLO {protocol}"));
+        let id = connection.run("CLIENT ID").int().to_string();
+        Client {
+            connection,
+            id,
+            protocol,
+            pending: 0,
+        }
+    }
+
+    fn read(&mut self) -> Value {
+        let reply = self.connection.reply();
+        reply.unwrap_or_else(|error| Value::Error(format!("no reply: {error}")))
+    }
+}
+
+/// How it is known that nobody will be told more.
+#[derive(Clone, Copy)]
+pub enum StepBarrier {
+    /// Who is still owed a reply is blocked.
+    Blocked,
+    /// Everybody got the reply to a PING, which comes behind messages.
+    Pinged,
+}
+
+/// What each client was told in a step.
+pub type Replies = Vec<Vec<String>>;
+
+/// A reply to be read by people.
+pub fn format_typed(value: &Value) -> String {
+    let all = |values: &[Value]| {
+        values
+            .iter()
+            .map(format_typed)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    match value {
+        Value::Simple(text) => format!("+{text}"),
+        Value::Error(text) => format!("-{text}"),
+        Value::Bulk(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        Value::Array(values) => format!("[{}]", all(values)),
+        Value::Push(values) => format!(">[{}]", all(values)),
+        Value::Map(values) => format!("%[{}]", all(values)),
+        Value::Set(values) => format!("~[{}]", all(values)),
+        other => format!("{other:?}"),
+    }
+}
+
+/// A server and the clients of a case.
+pub struct ComparedServer {
+    port: u16,
+    control: Connection,
+    clients: Vec<Client>,
+    barrier: StepBarrier,
+    pings: usize,
+}
+
+impl ComparedServer {
+    pub fn connect(port: u16, barrier: StepBarrier) -> ComparedServer {
+        ComparedServer {
+            port,
+            control: Connection::open(port, TEST_TIMEOUT).expect("the server accepts"),
+            clients: Vec::new(),
+            barrier,
+            pings: 0,
+        }
+    }
+
+    /// Begins a case: no data, and new clients of both protocols.
+    pub fn start_case(&mut self, count: usize, rng: &mut SeededRng) {
+        self.clients.clear();
+        crate::kit::eventually("the last case's clients are gone", || self.blocked() == 0);
+        self.control.run("FLUSHALL");
+        self.control.run("SCRIPT FLUSH");
+        let mut protocol = || if rng.one_in(2) { "2" } else { "3" };
+        let clients = (0..count).map(|_| Client::connect(self.port, protocol()));
+        self.clients = clients.collect();
+    }
+
+    /// Which clients wait for a reply.
+    pub fn waiting(&self) -> Vec<usize> {
+        let clients = self.clients.iter().enumerate();
+        let waiting = clients.filter(|(_, client)| client.pending > 0);
+        waiting.map(|(at, _)| at).collect()
+    }
+
+    /// Replies that a client waits for.
+    pub fn pending(&self, client: usize) -> usize {
+        self.clients[client].pending
+    }
+
+    pub fn call(&mut self, words: &[&str]) -> Value {
+        self.control.call(words).expect("the server answers")
+    }
+
+    /// Clients that are blocked, as the server says.
+    fn blocked(&mut self) -> usize {
+        let info = self.call(&["INFO", "clients"]).text();
+        let blocked = field(&info, "blocked_clients").expect("blocked_clients");
+        blocked.parse().expect("a number")
+    }
+
+    /// Does a step, and answers what everybody was told until nobody can be told more. At least as
+    /// much as `expected` is waited for.
+    ///
+    /// # Errors
+    /// When that does not come to an end.
+    pub fn run_step(&mut self, step: &Step, expected: Option<&Replies>) -> Result<Replies, String> {
+        match step {
+            Step::Send { client, lines } => {
+                let ids: Vec<String> = self.clients.iter().map(|one| one.id.clone()).collect();
+                let mut bytes = Vec::new();
+                for line in lines {
+                    let words = line.iter().map(|word| match word.strip_prefix('@') {
+                        Some(client) => ids[client.parse::<usize>().expect("a client")].clone(),
+                        None => word.clone(),
+                    });
+                    crate::kit::encode(&words.collect::<Vec<_>>(), &mut bytes);
+                }
+                let client = &mut self.clients[*client];
+                client.connection.send(&bytes).expect("the server reads");
+                client.pending += lines.len();
+            }
+            Step::Reconnect { client } => {
+                let old_client = &mut self.clients[*client];
+                *old_client = Client::connect(self.port, old_client.protocol);
+            }
+        }
+        match self.barrier {
+            StepBarrier::Blocked => self.await_replies(expected),
+            StepBarrier::Pinged => Ok(self.messages(expected)),
+        }
+    }
+
+    fn await_replies(&mut self, expected: Option<&Replies>) -> Result<Replies, String> {
+        let started = Instant::now();
+        let mut found = vec![Vec::new(); self.clients.len()];
+        loop {
+            self.read_available(&mut found);
+            // All who were owed a reply before the question are blocked when it is answered.
+            let (waiting, blocked) = (self.waiting().len(), self.blocked());
+            if blocked == waiting
+                && expected.is_none_or(|expected| has_all_replies(&found, expected))
+            {
+                // What was said before somebody was blocked is on its way by now.
+                self.blocked();
+                if !self.read_available(&mut found) {
+                    return Ok(found);
+                }
+            }
+            if started.elapsed() > STEP_TIMEOUT {
+                return Err(format!(
+                    "{found:?}; {waiting} wait, of which {blocked} blocked"
+                ));
+            }
+        }
+    }
+
+    /// Takes the replies that came, and says if there were any.
+    fn read_available(&mut self, found: &mut Replies) -> bool {
+        let before: usize = found.iter().map(Vec::len).sum();
+        for (client, found) in self.clients.iter_mut().zip(&mut *found) {
+            while !client.connection.is_quiet() {
+                found.push(format_typed(&client.read()));
+                client.pending = client.pending.saturating_sub(1);
+            }
+        }
+        before < found.iter().map(Vec::len).sum()
+    }
+
+    /// What subscribers were told: a ping's reply comes behind it.
+    fn messages(&mut self, expected: Option<&Replies>) -> Replies {
+        self.pings += 1;
+        let text = format!("ping {}", self.pings);
+        let started = Instant::now();
+        let mut all = Vec::new();
+        for (at, client) in self.clients.iter_mut().enumerate() {
+            let wanted = expected.map_or(0, |expected| expected[at].len());
+            client.pending = 0;
+            let mut found = Vec::new();
+            let ping = crate::kit::command(&["PING", &text]);
+            client.connection.send(&ping).expect("the server reads");
+            let mut got_pong = false;
+            while !got_pong || (found.len() < wanted && started.elapsed() < STEP_TIMEOUT) {
+                if got_pong && client.connection.is_quiet() {
+                    continue;
+                }
+                match client.read() {
+                    Value::Bulk(bytes) if bytes == text.as_bytes() => got_pong = true,
+                    Value::Array(pong) if pong.last() == Some(&crate::kit::bulk(&text)) => {
+                        got_pong = true;
+                    }
+                    message => found.push(format_typed(&message)),
+                }
+            }
+            // Since 7.2 who publishes to itself has its reply first.
+            found.sort_by_key(|reply| reply.contains("message\" "));
+            // Which pattern comes first is not said.
+            for run in found.chunk_by_mut(|one, other| is_pmessage(one) && is_pmessage(other)) {
+                run.sort();
+            }
+            all.push(found);
+        }
+        all
+    }
+}
+
+fn has_all_replies(found: &Replies, expected: &Replies) -> bool {
+    let mut pairs = found.iter().zip(expected);
+    pairs.all(|(found, expected)| found.len() >= expected.len())
+}
+
+fn is_pmessage(message: &str) -> bool {
+    message.contains("[\"pmessage\"")
+}

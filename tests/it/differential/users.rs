@@ -1,0 +1,180 @@
+//! Random rules for a user, here and at `redis-server`: what is wrong with them, and what the user may do.
+
+use crate::kit::{Connection, Redis, SeededRng, TEST_TIMEOUT, Value, for_each_core_count};
+
+use super::{CASES, CASES_LONG, env_number};
+
+/// Rules of `ACL SETUSER`, with `_` for a blank. Those that are wrong by themselves are few.
+const RULES: &[&str] = &[
+    "on off nopass >one >two <one resetpass reset clearselectors sanitize-payload nonsense",
+    "~a* ~b %R~c* %W~c* %RW~d %R~* ~* ~a?c ~[ab]* allkeys resetkeys %~x",
+    "&a* &b allchannels &* resetchannels",
+    "+@all -@all allcommands nocommands +@read +@write +@slow -@slow +@dangerous -@dangerous -@keyspace",
+    "+@string +@pubsub +@admin -@admin +@connection +@blocking +@scripting -@fast +@transaction +@nosuch",
+    "+get -get +set -set +GET +mget +config -config +config|get -config|set +client -client|kill +nosuch",
+    "+select -select +select|0 +select|1 -select|0 +object|encoding +object +config|nosuch +config|",
+    "(+get_~a*) (%W~c*_+set) (~*_+@read) (&b_+publish_+subscribe) (+@all) (~d_allcommands) (nonsense)",
+];
+
+/// Requests that a user may be allowed: `k` is a key, `c` a channel.
+const REQUESTS: &[&str] = &[
+    "GET k",
+    "SET k v",
+    "SET k v GET",
+    "MGET k k",
+    "MSET k v k v",
+    "DEL k k",
+    "EXISTS k",
+    "INCR k",
+    "APPEND k v",
+    "BITFIELD k GET u8 0",
+    "BITFIELD k SET u8 0 1",
+    "BITOP AND k k k",
+    "COPY k k",
+    "RENAME k k",
+    "LMOVE k k LEFT RIGHT",
+    "BLPOP k k 0",
+    "HSET k f v",
+    "HGET k f",
+    "ZADD k 1 m",
+    "ZUNIONSTORE k 2 k k",
+    "ZINTER 2 k k",
+    "SORT k STORE k",
+    "XADD k * f v",
+    "XREAD COUNT 1 STREAMS k k 0 0",
+    "OBJECT ENCODING k",
+    "MEMORY USAGE k",
+    "EVAL s 2 k k",
+    "EVAL_RO s 1 k",
+    "PUBLISH c m",
+    "SPUBLISH c m",
+    "SUBSCRIBE c c",
+    "SSUBSCRIBE c",
+    "PSUBSCRIBE c*",
+    "PSUBSCRIBE a*",
+    "UNSUBSCRIBE c",
+    "CONFIG GET port",
+    "CONFIG SET timeout 0",
+    "CLIENT LIST",
+    "CLIENT KILL ID 1",
+    "CLIENT GETNAME",
+    "SELECT 0",
+    "SELECT 1",
+    "KEYS *",
+    "FLUSHALL",
+    "MULTI",
+    "AUTH x",
+    "PING",
+    "INFO",
+    "GET",
+    "NOSUCH k",
+];
+
+const KEYS: [&str; 6] = ["a", "ab", "abc", "b", "cd", "d"];
+
+/// A text without what 7.2 words anew, and without the secret that only Redis repeats.
+fn normalized(text: &str) -> String {
+    let text = text.replace("This user has", "User u has");
+    match text.split_once("modifier '") {
+        Some((prefix, rest)) if rest.starts_with(['<', '#', '!', '>']) => {
+            let reason = rest.rsplit("': ").next().unwrap_or_default();
+            format!("{prefix}{reason}")
+        }
+        _ => text,
+    }
+}
+
+fn call_normalized(connection: &mut Connection, words: &[String]) -> String {
+    match connection.call(words).expect("a reply") {
+        Value::Error(text) => format!("-{}", normalized(&text)),
+        value => normalized(&value.text()),
+    }
+}
+
+/// Rules of keys and channels, and the passwords.
+fn patterns(connection: &mut Connection) -> String {
+    let user = connection.run("ACL GETUSER u");
+    let fields = user.elements().chunks(2);
+    let names = ["keys", "channels", "passwords"];
+    let selected = fields.filter(|pair| names.contains(&&*pair[0].text()));
+    selected
+        .map(|pair| crate::kit::format_reply(&pair[1]))
+        .collect::<Vec<_>>()
+        .join(" | ")
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(String::from).collect()
+}
+
+/// Plays one case to both.
+///
+/// # Errors
+/// What they answer differently.
+fn run_case(case: u64, servers: &mut [Connection; 2]) -> Result<(), String> {
+    let mut rng = SeededRng::new(case);
+    let mut history = format!("ALIKE_SEED={case}");
+    let mut compare = |request: Vec<String>, servers: &mut [Connection; 2]| {
+        history.push_str(&format!("\n{}", request.join(" ")));
+        let [ours, theirs] = servers
+            .each_mut()
+            .map(|server| call_normalized(server, &request));
+        match ours == theirs {
+            true => Ok(()),
+            false => Err(format!("{history}\n  ours   {ours}\n  redis  {theirs}")),
+        }
+    };
+    compare(words("ACL SETUSER u reset"), servers)?;
+    for _ in 0..4 {
+        let mut request = words("ACL SETUSER u");
+        for _ in 0..rng.below(4) + 1 {
+            let rules: Vec<&str> = rng.pick(RULES).split(' ').collect();
+            request.push(rng.pick(&rules).replace('_', " "));
+        }
+        compare(request, servers)?;
+        let [ours, theirs] = servers.each_mut().map(patterns);
+        if ours != theirs {
+            return Err(format!(
+                "ALIKE_SEED={case}\n  ours   {ours}\n  redis  {theirs}"
+            ));
+        }
+        for _ in 0..8 {
+            let mut request = words("ACL DRYRUN u");
+            for word in rng.pick(REQUESTS).split(' ') {
+                let key = *rng.pick(&KEYS);
+                request.push(match word {
+                    "k" | "c" => key.to_string(),
+                    "c*" => format!("{key}*"),
+                    word => word.to_string(),
+                });
+            }
+            compare(request, servers)?;
+        }
+    }
+    Ok(())
+}
+
+fn compare(count: u64) {
+    let redis = Redis::start();
+    let first = env_number("ALIKE_SEED").unwrap_or(0);
+    let count = env_number("ALIKE_CASES").unwrap_or(count);
+    for_each_core_count(|server| {
+        let mut servers = [server.port(), redis.port()]
+            .map(|port| Connection::open(port, TEST_TIMEOUT).expect("the server accepts"));
+        let cases = first..first + count;
+        let failures = cases.filter_map(|case| run_case(case, &mut servers).err());
+        let failures: Vec<String> = failures.take(super::FAILURES_MAX).collect();
+        assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    });
+}
+
+#[test]
+fn acl_permissions_match_redis() {
+    compare(5 * CASES);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn acl_permissions_match_at_length() {
+    compare(5 * CASES_LONG);
+}

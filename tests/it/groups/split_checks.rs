@@ -1,0 +1,125 @@
+//! When `RAFT SPLIT` needs `FORCE`.
+
+use crate::kit::{Cluster, command, eventually, format_reply, ok};
+
+use super::{add_learners, await_groups, expect, split_command};
+
+fn flagged_commands(cluster: &Cluster, node: usize, kind: &str) -> String {
+    cluster.info(node, "cluster", &format!("cluster_{kind}_commands"))
+}
+
+#[test]
+fn a_rejected_split_lists_every_reason() {
+    let mut cluster = Cluster::on_loopback(4, 2, &[]);
+    cluster.bootstrap(3);
+    add_learners(&mut cluster, 3..4);
+    let follower = (cluster.leader() + 1) % 3;
+    let mut client = cluster.connect(follower);
+    for line in ["MGET a b", "SCAN 0", "DBSIZE", "CLUSTER SLOTS"] {
+        assert!(!client.run(line).is_error(""), "{line}");
+    }
+    expect(&mut cluster.connect(3), &[("FLUSHALL", "OK")]);
+    let refusal = format_reply(&client.run(&split_command(&cluster, 3..4, "")));
+    for part in [
+        "-ERR the new group would have fewer copies (1 instead of 3); ",
+        "tolerate fewer failures (0 instead of 1); ",
+        &format!(
+            "{} has lately run commands that a partitioned cluster refuses (mget), and ",
+            cluster.address(follower)
+        ),
+        "would reach only one group (scan), and ",
+        "(cluster|slots) unless every node has follower-mode redirect",
+        &format!(
+            "{} has lately served requests that would reach only one group (flushall)",
+            cluster.address(3)
+        ),
+        ": add FORCE to split anyway",
+    ] {
+        assert!(refusal.contains(part), "{part}: {refusal}");
+    }
+    assert_eq!(client.run(&split_command(&cluster, 3..4, "FORCE")), ok());
+    await_groups(&cluster, 2);
+}
+
+#[test]
+fn commands_and_waiting_clients_are_counted_until_they_are_reset() {
+    let mut cluster = Cluster::on_loopback(2, 2, &["--notify-keyspace-events", "KA"]);
+    cluster.bootstrap(1);
+    add_learners(&mut cluster, 1..2);
+    let (mut admin, split) = (cluster.connect(1), split_command(&cluster, 1..2, ""));
+    for (lines, expected) in [
+        (
+            &[
+                "DBSIZE",
+                "INFO",
+                "XREAD STREAMS s 0",
+                "MULTI",
+                "BLPOP q 0",
+                "EXEC",
+            ][..],
+            "",
+        ),
+        (
+            &["KEYS *", "RANDOMKEY", "FLUSHDB"],
+            "flushdb,randomkey,keys",
+        ),
+        (&["MULTI", "SCAN 0", "EXEC"], "scan"),
+        (&["WITH DURABILITY low FLUSHALL"], "flushall"),
+        (&["RPUSH q 1", "BLPOP q 0"], "blpop"),
+    ] {
+        for line in ["CONFIG RESETSTAT"].iter().chain(lines) {
+            assert!(!admin.run(line).is_error(""), "{line}");
+        }
+        assert_eq!(flagged_commands(&cluster, 1, "pergroup"), expected);
+        assert_eq!(cluster.info(1, "cluster", "cluster_crossslot_calls"), "0");
+    }
+    assert_eq!(cluster.info(1, "cluster", "cluster_pergroup_calls"), "1");
+    admin
+        .call(&["EVAL", "return redis.call('KEYS', '*')", "0"])
+        .unwrap();
+    assert_eq!(flagged_commands(&cluster, 1, "crossslot"), "script");
+
+    let mut harmless = cluster.connect(1);
+    expect(&mut harmless, &[("PSUBSCRIBE news*", "[psubscribe")]);
+    for (words, name) in [
+        (&["BLPOP", "q", "0"][..], "blocked-clients"),
+        (&["CLIENT", "TRACKING", "ON", "BCAST"], "client-tracking"),
+        (&["PSUBSCRIBE", "__key*"], "keyspace-notifications"),
+    ] {
+        let mut waiting = cluster.connect(1);
+        waiting.send(&command(words)).unwrap();
+        let mut await_after_reset = |expected: &str| {
+            eventually("the uses that outlast a reset", || {
+                admin.run("CONFIG RESETSTAT") == ok()
+                    && flagged_commands(&cluster, 1, "pergroup") == expected
+            });
+        };
+        await_after_reset(name);
+        let refusal = format_reply(&cluster.connect(0).run(&split));
+        assert!(
+            refusal.contains(&format!("({name}): add FORCE")),
+            "{refusal}"
+        );
+        drop(waiting);
+        await_after_reset("");
+    }
+
+    for line in ["CLUSTER SHARDS", "CLUSTER NODES"] {
+        admin.run(line);
+    }
+    expect(
+        &mut admin,
+        &[
+            (
+                &split,
+                &format!("-ERR {} has cluster clients", cluster.address(1)),
+            ),
+            ("CONFIG SET follower-mode redirect", "OK"),
+            (&split, "OK"),
+        ],
+    );
+    assert_eq!(
+        flagged_commands(&cluster, 1, "slotmap"),
+        "cluster|nodes,cluster|shards"
+    );
+}

@@ -1,0 +1,133 @@
+//! What is no request, or comes slowly, or is too much.
+
+use std::io::{Read, Write};
+use std::time::Duration;
+
+use quorate::rt::descriptors_max;
+
+use super::{HttpResponse, start};
+use crate::kit::{SeededRng, eventually, ok, seed_from_env};
+
+/// Requests with something changed in them: each is answered with a client's error or well, and the node goes on.
+#[test]
+fn mutated_requests_cause_no_server_error() {
+    let (server, client) = start(&[]);
+    let seed = seed_from_env("QUORATE_HTTP_SEED");
+    println!("QUORATE_HTTP_SEED={seed}");
+    let mut seed = SeededRng::new(seed);
+    let requests = [
+        "GET /v1/keys?match=a*&count=10 HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic YTpi\r\n\r\n",
+        "PUT /v1/keys/a%20b?ttl=5&db=1 HTTP/1.1\r\nHost: localhost\r\nIf-Match: \"7\"\r\nContent-Length: 3\r\n\r\nabc",
+        "POST /v1/command?atomic=true HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 25\r\n\r\n[[\"SET\",\"a\",1],[\"GET\",2]]",
+        "POST /v1/command HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n8\r\n[\"PING\"]\r\n0\r\n\r\n",
+        "GET /readyz?linearizable HTTP/1.1\r\nHost: localhost\r\n\r\n",
+    ];
+    for round in 0..400 {
+        let mut bytes = requests[round % requests.len()].as_bytes().to_vec();
+        for _ in 0..1 + seed.below(4) {
+            if bytes.is_empty() {
+                break;
+            }
+            let at = seed.below(bytes.len());
+            match seed.below(4) {
+                0 => bytes[at] = seed.below(256) as u8,
+                1 => drop(bytes.remove(at)),
+                2 => bytes.insert(at, seed.below(256) as u8),
+                _ => bytes.truncate(at + 1),
+            }
+        }
+        let mut stream = client.connect();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .unwrap();
+        // It may end the connection at any byte.
+        let _ = stream
+            .write_all(&bytes)
+            .and_then(|()| stream.shutdown(std::net::Shutdown::Write));
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response);
+        let text = String::from_utf8_lossy(&response);
+        let is_fine = response.is_empty()
+            || (text.starts_with("HTTP/1.1 ") && !text.starts_with("HTTP/1.1 5"));
+        assert!(is_fine, "{:?}: {text}", String::from_utf8_lossy(&bytes));
+    }
+    assert_eq!(server.client().run("SET a 1"), ok());
+}
+
+#[test]
+fn oversized_requests_are_rejected_and_idle_connections_evicted() {
+    let (server, client) = start(&[]);
+    let long = format!("GET /v1/keys/{} HTTP/1.1\r\n", "a".repeat(100_000));
+    let mut stream = client.connect();
+    let _ = stream.write_all(long.as_bytes());
+    let response = HttpResponse::read(&mut std::io::BufReader::new(stream));
+    assert!(response.is_none_or(|response| (400..500).contains(&response.status)));
+    // A body is refused by what it says it is, before it comes.
+    let mut stream = client.connect();
+    let head = "PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n";
+    stream.write_all(head.as_bytes()).unwrap();
+    assert_eq!(
+        HttpResponse::head(&mut std::io::BufReader::new(stream))
+            .unwrap()
+            .status,
+        413
+    );
+    let deep = format!("[{}", "[".repeat(1_000_000));
+    assert_eq!(client.command("", &deep).status, 400);
+    let many = format!("[{}[\"PING\"]]", "[\"PING\"],".repeat(10_000));
+    assert_eq!(client.command("", &many).status, 400);
+
+    // More than may be connected: those that say nothing make room.
+    let count = 1024.min(descriptors_max() / 4) + 100;
+    let half_open: Vec<_> = (0..count)
+        .map(|_| {
+            let mut stream = client.connect();
+            stream.write_all(b"GET /v1/keys HTTP/1.1\r\nHo").unwrap();
+            stream
+        })
+        .collect();
+    assert_eq!(client.probe("/readyz").status, 200);
+    drop(half_open);
+
+    // Who leaves while his command waits is forgotten.
+    let waiting = client.with_header("Content-Type", "application/json");
+    let stream = waiting.send("POST /v1/command", br#"["BLPOP","queue",0]"#);
+    let mut wire = server.client();
+    let blocked = |wire: &mut crate::kit::TestClient, count: &str| {
+        let info = wire.run("INFO clients").text();
+        crate::kit::field(&info, "blocked_clients") == Some(count)
+    };
+    eventually("it waits", || blocked(&mut wire, "1"));
+    drop(stream);
+    eventually("nobody waits", || blocked(&mut wire, "0"));
+}
+
+/// Clients that ask for much and do not read it take the memory that is set apart for them, and no more.
+#[test]
+fn unread_responses_use_bounded_memory() {
+    let (server, client) = start(&[]);
+    let value = vec![b'x'; 32 << 20];
+    assert_eq!(
+        client.request_with_body("PUT /v1/keys/a", &value).status,
+        201
+    );
+    let streams: Vec<_> = (0..64)
+        .map(|_| client.send("GET /v1/keys/a", b""))
+        .collect();
+    let heads = streams.into_iter().map(|mut stream| {
+        let status = HttpResponse::head(&mut stream).expect("an answer").status;
+        (status, stream)
+    });
+    let heads: Vec<_> = heads.collect();
+    let served = heads.iter().filter(|(status, _)| *status == 200).count();
+    let refused = heads.iter().filter(|(status, _)| *status == 503).count();
+    assert!(
+        served > 0 && refused > 0 && served + refused == 64,
+        "{served}"
+    );
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let peak = peak.and_then(|text| text.trim().strip_suffix(" kB"));
+    let peak_kb: u64 = peak.unwrap().parse().unwrap();
+    assert!(peak_kb < 1 << 20, "{peak_kb} kB");
+}

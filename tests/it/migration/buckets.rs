@@ -1,0 +1,119 @@
+//! Backups in S3: keys, proxies, certificates and parts.
+
+use crate::kit::{Redis, Server};
+
+use super::s3_mock::Bucket;
+use super::targets::{connect, run_all};
+use super::{Outcome, path_str, quorate_prepared};
+
+/// Runs `quorate` against the mock, with no other environment than `variables`.
+pub fn quorate(
+    bucket: &Bucket,
+    scheme: &str,
+    variables: &[(&str, &str)],
+    args: &[&str],
+) -> Outcome {
+    quorate_prepared(args, |command| {
+        command.env_clear().envs(variables.iter().copied()).envs([
+            ("AWS_ACCESS_KEY_ID", "dummy"),
+            ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ]);
+        let endpoint = format!("{scheme}://127.0.0.1:{}", bucket.port);
+        command.env("AWS_ENDPOINT_URL", endpoint);
+    })
+}
+
+fn server_with_a_key() -> (Server, String) {
+    let server = Server::start(1, &[]);
+    run_all(&mut connect(server.port()), &["SET key value"]);
+    let from = format!("127.0.0.1:{}", server.port());
+    (server, from)
+}
+
+#[test]
+fn a_folder_may_have_any_name() {
+    const OLD: &str = "quorate-20200101T000000Z.rdb";
+    let (bucket, (_server, from)) = (Bucket::start(), server_with_a_key());
+    let run = |args: &[&str]| quorate(&bucket, "http", &[], args);
+    let keys = || Vec::from_iter(bucket.state().objects.keys().cloned());
+    let (folder, legacy) = ("b\u{fc}ro ~1/100%41+#", "b%C3%BCro %7E1/100%2541+%23");
+    let url = format!("s3://bucket/{folder}");
+    let restore = || {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let output = run(&["restore", &url, "--dir", path_str(temp_dir.path())]).expect_success();
+        assert!(output.contains("1 users restored"), "{output}");
+        output
+    };
+    run(&["backup", "--from", &from, &url]).expect_success();
+    assert!(keys()[0].starts_with(&format!("{folder}/quorate-")));
+    restore();
+
+    // The same backup under the key that release 1286908 gave it.
+    let (_, bytes) = bucket.state().objects.pop_first().unwrap();
+    let old_key = format!("{legacy}/{OLD}");
+    bucket.state().objects.insert(old_key, bytes);
+    assert!(restore().contains(OLD));
+    run(&["backup", "--from", &from, &url, "--keep", "1"]).expect_success();
+    assert!(matches!(&keys()[..], [key] if key.starts_with(folder)));
+    run(&["verify", &format!("{url}/{OLD}")]).expect_failure();
+}
+
+#[test]
+fn proxy_variables_and_certificate_stores_are_honoured() {
+    let (bucket, (_server, from)) = (Bucket::start(), server_with_a_key());
+    let export = ["export", "--from", &from, "s3://bucket/dump.rdb"];
+    let proxy = format!("http://127.0.0.1:{}", bucket.port);
+    let ca_file = bucket.certificates.path("ca.pem");
+    let (system, bundle) = (("SSL_CERT_FILE", &*ca_file), ("AWS_CA_BUNDLE", &*ca_file));
+    for (scheme, variables, is_proxied) in [
+        ("https", vec![system], false),
+        ("https", vec![bundle, ("HTTPS_PROXY", &proxy)], true),
+        ("https", vec![bundle, ("HTTP_PROXY", &proxy)], false),
+        ("http", vec![("http_proxy", &proxy)], true),
+        (
+            "http",
+            vec![("ALL_PROXY", &proxy), ("NO_PROXY", "127.0.0.1")],
+            false,
+        ),
+        ("http", vec![("SSL_CERT_FILE", "/dev/null")], false),
+    ] {
+        *bucket.state() = Default::default();
+        quorate(&bucket, scheme, &variables, &export).expect_success();
+        let state = bucket.state();
+        assert!(state.objects["dump.rdb"].starts_with(b"REDIS"));
+        assert_eq!(state.proxied > 0, is_proxied, "{variables:?}");
+    }
+}
+
+#[test]
+#[ignore = "for --long: it waits for all retries"]
+fn an_unknown_ca_is_rejected() {
+    let (bucket, (_server, from)) = (Bucket::start(), server_with_a_key());
+    let other = crate::kit::Certificates::new();
+    let variables = [
+        ("SSL_CERT_FILE", &*bucket.certificates.path("ca.pem")),
+        ("AWS_CA_BUNDLE", &*other.path("ca.pem")),
+    ];
+    let export = ["export", "--from", &from, "s3://bucket/dump.rdb"];
+    let output = quorate(&bucket, "https", &variables, &export).expect_failure();
+    assert!(output.contains("certificate"), "{output}");
+}
+
+#[test]
+#[ignore = "for --long: it uploads 180 MB"]
+fn multipart_uploads_use_equal_sized_parts() {
+    let (bucket, temp_dir) = (Bucket::start(), tempfile::tempdir().unwrap());
+    let redis = Redis::start_on(temp_dir.path(), &["--rdbcompression", "no"]);
+    run_all(&mut redis.connect(), &["DEBUG POPULATE 180 key 1000000"]);
+    let from = format!("127.0.0.1:{}", redis.port());
+    let backup = ["backup", "--from", &from, "s3://bucket/large"];
+    quorate(&bucket, "http", &[], &backup).expect_success();
+    let sizes: Vec<usize> = bucket.state().parts.iter().map(Vec::len).collect();
+    assert!(matches!(sizes[..], [a, b, last] if a == b && last < a));
+    assert!(sizes[0] * 10_000 >= 880_000_000_000, "{sizes:?}");
+    let path = format!(
+        "s3://bucket/{}",
+        bucket.state().objects.keys().next().unwrap()
+    );
+    quorate(&bucket, "http", &[], &["verify", &path]).expect_success();
+}

@@ -1,0 +1,145 @@
+//! `compare` sees what a client could see, and nothing else.
+
+use crate::kit::{Redis, Server, TestClient};
+
+use super::quorate;
+
+/// Each database gets this on both sides, and then one difference.
+const STATE: &[&str] = &[
+    "SET string 1 PXAT 4000000000000",
+    "HSET hash a 1 b 2",
+    "HPEXPIREAT hash 4000000000000 FIELDS 1 a",
+    "RPUSH list a b",
+    "ZADD zset 1 a",
+    "PFADD hll a b",
+    "XADD stream 1-1 a 1",
+    "XADD stream 2-1 a 2",
+    "XGROUP CREATE stream group 0",
+    "XGROUP CREATECONSUMER stream group other",
+    "XREADGROUP GROUP group one COUNT 1 STREAMS stream >",
+];
+
+const DIFFERENCES: &[(&str, &str)] = &[
+    ("PEXPIREAT string 4000000000001", "'string' differs: expiry"),
+    (
+        "HPERSIST hash FIELDS 1 a",
+        "'hash' differs: expiry of a field",
+    ),
+    ("LMOVE list list LEFT RIGHT", "'list' differs: value"),
+    ("ZINCRBY zset 1e-15 a", "'zset' differs: value"),
+    ("PFADD hll c", "'hll' differs: value"),
+    ("SET list a", "'list' differs: type"),
+    ("DEL zset", "'zset' differs: only on the first server"),
+    ("SET extra 1", "'extra' differs: only on the second server"),
+    ("XSETID stream 9-9", "'stream' differs: last-generated-id"),
+    (
+        "XSETID stream 2-1 ENTRIESADDED 7",
+        "'stream' differs: entries-added",
+    ),
+    (
+        "XSETID stream 2-1 MAXDELETEDID 0-1",
+        "'stream' differs: max-deleted-entry-id",
+    ),
+    (
+        "XCLAIM stream group other 0 1-1 JUSTID",
+        "'stream' differs: pending entries",
+    ),
+    (
+        "XCLAIM stream group one 0 1-1",
+        "'stream' differs: pending entries",
+    ),
+    (
+        "XGROUP DELCONSUMER stream group other",
+        "'stream' differs: consumers",
+    ),
+    (
+        "XGROUP SETID stream group 1-1 ENTRIESREAD 0",
+        "'stream' differs: entries-read",
+    ),
+];
+
+fn run_all(wire: &mut TestClient, lines: &[&str]) {
+    for line in lines {
+        assert!(!wire.run(line).is_error(""), "{line}");
+    }
+}
+
+#[test]
+fn every_visible_difference_is_reported() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", temp_dir.path(), &["--databases", "32"])
+    else {
+        return;
+    };
+    let server = Server::start(3, &[]);
+    let (mut theirs, mut ours) = (TestClient::connect(redis.port()), server.client());
+    let [first, second] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
+    // Other encodings, and a cached count.
+    theirs.run(
+        "CONFIG SET hash-max-listpack-entries 0 zset-max-listpack-entries 0 hll-sparse-max-bytes 0",
+    );
+    for wire in [&mut theirs, &mut ours] {
+        run_all(wire, STATE);
+    }
+    theirs.run("PFCOUNT hll");
+    quorate(&["compare", &first, &second]).expect_success();
+    quorate(&["compare", &second, &first]).expect_success();
+    ours.run("PEXPIREAT string 4000000000500");
+    quorate(&["compare", &first, &second, "--ttl-tolerance", "500"]).expect_success();
+
+    let mut expected = vec!["function library 'lib' differs".to_string()];
+    ours.call(&[
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=lib\nredis.register_function('f', function() end)",
+    ]);
+    for (db, (change, difference)) in (1..).zip(DIFFERENCES) {
+        for wire in [&mut theirs, &mut ours] {
+            wire.run(&format!("SELECT {db}"));
+            run_all(wire, STATE);
+        }
+        run_all(&mut ours, &[change]);
+        expected.push(format!("database {db}: {difference}"));
+    }
+    run_all(&mut theirs, &["SELECT 20", "SET high 1"]);
+    expected.push("database 20: 'high' differs".into());
+    let output = quorate(&["compare", &first, &second]).expect_failure();
+    for part in &expected {
+        assert!(output.contains(part), "{part} in {output}");
+    }
+    assert!(
+        output.contains(&format!("{} differences", expected.len() + 1)),
+        "{output}"
+    );
+    let output = quorate(&["compare", &second, &first]).expect_failure();
+    assert!(
+        output.contains("'high' differs: only on the second server"),
+        "{output}"
+    );
+}
+
+#[test]
+fn unreadable_data_is_not_reported_as_equal() {
+    let (one, other) = (Redis::start(), Redis::start());
+    let [first, second] = [&one, &other].map(|redis| {
+        let mut wire = TestClient::connect(redis.port());
+        run_all(
+            &mut wire,
+            &[
+                "MSET open 1 secret 1",
+                "ACL SETUSER reader on >pw ~open +@all -function",
+            ],
+        );
+        format!("redis://reader:pw@127.0.0.1:{}", redis.port())
+    });
+    let output = quorate(&["compare", &first, &second]).expect_incomplete();
+    assert!(
+        output.contains("'secret'") && output.contains("functions"),
+        "{output}"
+    );
+    assert!(
+        !output.contains("all the same") && !output.contains("pw"),
+        "{output}"
+    );
+    quorate(&["compare", &first, &second, "--allow-partial"]).expect_success();
+}

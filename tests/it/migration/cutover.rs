@@ -1,0 +1,329 @@
+//! `quorate cutover` reports success only if everything has arrived, and a refusal changes nothing.
+
+use std::io::Write;
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::kit::{
+    Connection, Redis, Server, TEST_TIMEOUT, TestClient, Value, eventually, free_port, ok,
+};
+
+use super::{Outcome, quorate};
+
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+fn cutover(source: u16, target: u16, options: &[&str]) -> Outcome {
+    let (source, target) = (address(source), address(target));
+    quorate(&[&["cutover", &source, &target], options].concat())
+}
+
+/// A node that follows the server at `port`, with its link up.
+pub(super) fn start_replica_of(port: u16, cores: usize, args: &[&str]) -> Server {
+    let server = Server::start(cores, args);
+    let mut ours = server.client();
+    assert_eq!(ours.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    await_link(&mut ours, "up");
+    server
+}
+
+pub(super) fn await_link(replica: &mut TestClient, status: &str) {
+    eventually(&format!("the link is {status}"), || {
+        replica.info("master_link_status") == status
+    });
+}
+
+/// Expects a refusal that has not paused the source, nor switched the target.
+#[track_caller]
+fn expect_refused(source: u16, target: &Server, options: &[&str], text: &str) {
+    let output = cutover(source, target.port(), options).expect_failure();
+    assert!(
+        output.contains(text) && output.contains("Nothing was changed"),
+        "{output}"
+    );
+    let commands = TestClient::connect(source).run("INFO commandstats").text();
+    assert!(!commands.contains("client|pause"), "{commands}");
+    assert!(target.client().run("SET mine 1").is_error("READONLY"));
+}
+
+#[test]
+fn a_target_over_its_memory_limit_is_refused() {
+    let source = Redis::start();
+    TestClient::connect(source.port()).run("SET key value");
+    let target = start_replica_of(source.port(), 1, &["--maxmemory-policy", "allkeys-lru"]);
+    assert_eq!(target.client().run("CONFIG SET maxmemory 1"), ok());
+    expect_refused(source.port(), &target, &[], "maxmemory is 1");
+    target.client().expect(&[("GET key", "value")]);
+}
+
+#[test]
+fn a_wrong_source_and_a_dead_link_are_never_accepted() {
+    let (master, replica, other) = (Redis::start(), Redis::start(), Redis::start());
+    let (mut first, mut second) = (
+        TestClient::connect(master.port()),
+        TestClient::connect(replica.port()),
+    );
+    second.run(&format!("REPLICAOF 127.0.0.1 {}", master.port()));
+    await_link(&mut second, "up");
+    let target = start_replica_of(replica.port(), 1, &[]);
+    let partial = ["--allow-partial", "--hold", "1"];
+    expect_refused(
+        other.port(),
+        &target,
+        &partial,
+        "replicates from another server",
+    );
+    expect_refused(
+        replica.port(),
+        &target,
+        &partial,
+        &format!("name its master, {}", address(master.port())),
+    );
+    let standalone = Server::start(1, &[]);
+    expect_refused(standalone.port(), &target, &partial, "is a quorate node");
+    let output = cutover(master.port(), standalone.port(), &partial).expect_failure();
+    assert!(output.contains("the target is not a replica"), "{output}");
+
+    // The replication id is right, and the target cannot reconnect.
+    second.expect(&[
+        ("ACL SETUSER default -psync", "OK"),
+        ("CLIENT KILL TYPE replica", ":1"),
+    ]);
+    await_link(&mut target.client(), "down");
+    expect_refused(master.port(), &target, &partial, "link is down");
+    second.expect(&[("REPLICAOF NO ONE", "OK")]);
+    expect_refused(replica.port(), &target, &partial, "previous replication id");
+    // As after a restart without persistence.
+    first.expect(&[("DEBUG CHANGE-REPL-ID", "OK")]);
+    expect_refused(master.port(), &target, &partial, "has restarted");
+
+    second.expect(&[
+        ("ACL SETUSER default +psync on >secret", "OK"),
+        ("SET k v", "OK"),
+    ]);
+    assert_eq!(target.client().run("CONFIG SET masterauth secret"), ok());
+    await_link(&mut target.client(), "up");
+    let url = format!("redis://default:secret@{}", address(replica.port()));
+    let output =
+        quorate(&["cutover", &url, &address(target.port()), "--hold", "60"]).expect_success();
+    assert!(
+        output.contains("has all") && !output.contains("secret"),
+        "{output}"
+    );
+    target
+        .client()
+        .expect(&[("GET k", "v"), ("SET mine 1", "OK")]);
+}
+
+#[test]
+fn dropped_writes_need_allow_partial() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(temp_dir.path(), &["--databases", "32"]);
+    let target = start_replica_of(redis.port(), 1, &[]);
+    TestClient::connect(redis.port()).expect(&[("SELECT 20", "OK"), ("SET k v", "OK")]);
+    eventually("it is counted", || {
+        target.client().info("quorate_source_left_out") == "1"
+    });
+    expect_refused(redis.port(), &target, &[], "1 x database 20");
+    let output = cutover(redis.port(), target.port(), &["--allow-partial"]).expect_success();
+    assert!(
+        output.contains("left out: 1 x database 20") && !output.contains("has all"),
+        "{output}"
+    );
+    assert_eq!(target.client().run("SET mine 1"), ok());
+}
+
+#[test]
+fn one_master_of_a_redis_cluster_needs_allow_partial() {
+    let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let buses = [(); 2].map(|()| free_port().to_string());
+    let [first, second] = [0, 1].map(|at| {
+        Redis::start_on(
+            temp_dirs[at].path(),
+            &["--cluster-enabled", "yes", "--cluster-port", &buses[at]],
+        )
+    });
+    let mut theirs = TestClient::connect(first.port());
+    theirs.expect(&[("CLUSTER ADDSLOTSRANGE 0 8191", "OK")]);
+    TestClient::connect(second.port()).expect(&[("CLUSTER ADDSLOTSRANGE 8192 16383", "OK")]);
+    theirs.expect(&[(
+        &format!("CLUSTER MEET 127.0.0.1 {} {}", second.port(), buses[1]),
+        "OK",
+    )]);
+    let target = start_replica_of(first.port(), 1, &[]);
+    eventually("the masters have met", || {
+        theirs.run("CLUSTER NODES").text().contains("8192-16383")
+    });
+    assert_eq!(target.client().info("quorate_source_cluster_enabled"), "1");
+    assert!(target.output().contains("is a Redis Cluster node"));
+    let expected = format!("Redis Cluster ({})", address(second.port()));
+    expect_refused(first.port(), &target, &[], &expected);
+    let output = cutover(first.port(), target.port(), &["--allow-partial"]).expect_success();
+    assert!(output.contains(&expected), "{output}");
+}
+
+/// What both mock servers were asked, each request with the server's name before it.
+type Requests = Arc<Mutex<Vec<String>>>;
+
+/// Changes a reply, given all requests so far. The last is the one that is answered.
+type Fault = fn(&[String], String) -> String;
+
+const SOURCE_INFO: &str =
+    "role:master\nconnected_slaves:1\nmaster_replid:one\nmaster_repl_offset:100\n";
+const TARGET_INFO: &str = "quorate_source_phase:following\nquorate_source_replid:one\nquorate_source_offset:100\n\
+    quorate_source_link:up\nquorate_source_left_out:0\n";
+
+fn count(requests: &[String], text: &str) -> usize {
+    requests.iter().filter(|one| one.contains(text)).count()
+}
+
+fn mock(name: &'static str, requests: &Requests, fault: Fault) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (port, requests) = (listener.local_addr().unwrap().port(), requests.clone());
+    let serve = move |mut connection: Connection| {
+        while let Ok(request) = connection.reply() {
+            let words: Vec<String> = request.elements().iter().map(Value::text).collect();
+            let mut requests = requests.lock().unwrap();
+            requests.push(format!("{name} {}", words.join(" ")));
+            let reply = match &requests[requests.len() - 1][..] {
+                "source INFO replication" => SOURCE_INFO.into(),
+                "target INFO replication" if count(&requests, "NO ONE") > 0 => {
+                    TARGET_INFO.replace("following", "left")
+                }
+                "target INFO replication" => TARGET_INFO.into(),
+                _ => "OK".into(),
+            };
+            let reply = match fault(&requests, reply) {
+                error if error.starts_with('-') => format!("{error}\r\n"),
+                text => format!("${}\r\n{text}\r\n", text.len()),
+            };
+            let _ = connection.stream().write_all(reply.as_bytes());
+        }
+    };
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let (serve, connection) = (
+                serve.clone(),
+                Connection::from_stream(stream.unwrap(), TEST_TIMEOUT),
+            );
+            std::thread::spawn(move || serve(connection.unwrap()));
+        }
+    });
+    port
+}
+
+fn cutover_of_mocks(hold: &str, fault: Fault) -> (Outcome, Vec<String>) {
+    let requests = Requests::default();
+    let [source, target] = ["source", "target"].map(|name| mock(name, &requests, fault));
+    let outcome = cutover(source, target, &["--hold", hold]);
+    let requests = requests.lock().unwrap().clone();
+    (outcome, requests)
+}
+
+/// Replaces text in the replies once `request` has come `times` times.
+fn replace_after(
+    requests: &[String],
+    (request, times): (&str, usize),
+    reply: String,
+    [old, new]: [&str; 2],
+) -> String {
+    match count(requests, request) >= times {
+        true => reply.replace(old, new),
+        false => reply,
+    }
+}
+
+const PAUSED: (&str, usize) = ("CLIENT PAUSE", 1);
+const SWITCHED: (&str, usize) = ("NO ONE", 1);
+
+#[test]
+fn a_failure_during_the_pause_unpauses_the_source() {
+    let faults: [(&str, &str, Fault); 6] = [
+        ("60", "link is down", |all, reply| {
+            replace_after(all, PAUSED, reply, [":up", ":down"])
+        }),
+        ("60", "another server", |all, reply| {
+            replace_after(
+                all,
+                PAUSED,
+                reply,
+                ["source_replid:one", "source_replid:two"],
+            )
+        }),
+        ("60", "1 x late", |all, reply| {
+            let dropped = "left_out:1\nquorate_source_left_out_0:count=1,reason=late";
+            replace_after(all, PAUSED, reply, ["left_out:0", dropped])
+        }),
+        ("60", "writes during the pause", |all, reply| {
+            replace_after(
+                all,
+                ("source INFO replication", 3),
+                reply,
+                ["repl_offset:100", "repl_offset:127"],
+            )
+        }),
+        ("1", "has not caught up", |all, reply| {
+            replace_after(all, PAUSED, reply, ["repl_offset:100", "repl_offset:127"])
+        }),
+        ("1", "pause ends before the switch", |all, reply| {
+            if count(all, "source INFO replication") == 3 && reply == SOURCE_INFO {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            reply
+        }),
+    ];
+    for (hold, text, fault) in faults {
+        let (outcome, requests) = cutover_of_mocks(hold, fault);
+        let output = outcome.expect_failure();
+        assert!(output.contains(text), "{text}: {output}");
+        assert_eq!(requests.last().unwrap(), "source CLIENT UNPAUSE");
+        assert_eq!(count(&requests, "NO ONE"), 0);
+    }
+    let (outcome, requests) = cutover_of_mocks("60", |all, reply| {
+        replace_after(all, SWITCHED, reply, ["OK", "-NOPERM no"])
+    });
+    let output = outcome.expect_failure();
+    assert!(output.contains("NOPERM"), "{output}");
+    assert_eq!(count(&requests, "UNPAUSE"), 1);
+}
+
+#[test]
+fn problems_during_the_switch_are_reported() {
+    let ping: Fault =
+        |all, reply| replace_after(all, SWITCHED, reply, ["repl_offset:100", "repl_offset:114"]);
+    cutover_of_mocks("60", ping).0.expect_success();
+    let faults: [(&str, Fault); 3] = [
+        ("writes during the switch", |all, reply| {
+            replace_after(all, SWITCHED, reply, ["repl_offset:100", "repl_offset:127"])
+        }),
+        ("another sync", |all, reply| {
+            replace_after(
+                all,
+                SWITCHED,
+                reply,
+                ["source_offset:100", "source_offset:0"],
+            )
+        }),
+        ("unknown whether", |all, reply| {
+            replace_after(all, SWITCHED, reply, ["OK", "-UNCERTAIN"])
+        }),
+    ];
+    for (text, fault) in faults {
+        let (outcome, requests) = cutover_of_mocks("60", fault);
+        let output = outcome.expect_failure();
+        assert!(output.contains(text), "{text}: {output}");
+        assert_eq!(count(&requests, "UNPAUSE"), 0);
+    }
+}
+
+#[test]
+fn cutover_uses_the_follower_if_its_leader_is_unreachable() {
+    let (outcome, _) = cutover_of_mocks("60", |all, reply| match &all[all.len() - 1][..] {
+        "target INFO raft" => "raft_role:follower\nraft_leader_address:no-address\n".into(),
+        _ => reply.replace("quorate_source_link:up\n", ""),
+    });
+    let output = outcome.expect_success();
+    assert!(output.contains("through the follower"), "{output}");
+}

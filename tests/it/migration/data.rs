@@ -1,0 +1,120 @@
+//! Random datasets of all types, for `redis-server`.
+
+use crate::kit::{Connection, SeededRng, encode};
+
+/// Databases that are filled.
+const DATABASES: [&str; 2] = ["0", "5"];
+
+/// Requests that are under way at once.
+const BATCH: usize = 500;
+
+/// Elements of a collection: held in one piece, and not.
+const SIZES: [u64; 3] = [3, 100, 1500];
+
+type Words = Vec<Vec<u8>>;
+
+/// Fills a server with about this many keys.
+pub fn fill(connection: &mut Connection, seed: &mut SeededRng, keys: usize) {
+    let mut commands = Vec::new();
+    for database in DATABASES {
+        commands.push(words(&["SELECT", database]));
+        for number in 0..keys / DATABASES.len() {
+            let key = format!("key:{number}");
+            make_key(seed, &key, &mut commands);
+            if seed.one_in(4) {
+                let seconds = (1000 + seed.below(1_000_000)).to_string();
+                commands.push(words(&["EXPIRE", &key, &seconds]));
+            }
+        }
+    }
+    commands.push(words(&["SELECT", "0"]));
+    for batch in commands.chunks(BATCH) {
+        let mut bytes = Vec::new();
+        for command in batch {
+            encode(command, &mut bytes);
+        }
+        connection.send(&bytes).expect("the server reads");
+        for command in batch {
+            let reply = connection.reply().expect("the server answers");
+            let name = String::from_utf8_lossy(&command[0]);
+            assert!(!reply.is_error(""), "{name}: {reply:?}");
+        }
+    }
+}
+
+fn words(words: &[&str]) -> Words {
+    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+}
+
+/// A number, a short text, any bytes, or what can be compressed.
+fn element(seed: &mut SeededRng) -> Vec<u8> {
+    match seed.below(16) {
+        0..6 => (seed.next() as i64 >> seed.below(64))
+            .to_string()
+            .into_bytes(),
+        6..14 => format!("element {}", seed.below(100_000)).into_bytes(),
+        14 => (0..seed.below(200)).map(|_| seed.next() as u8).collect(),
+        _ => vec![b'x'; seed.below(3000)],
+    }
+}
+
+/// The commands that make one key.
+fn make_key(seed: &mut SeededRng, key: &str, commands: &mut Vec<Words>) {
+    let count = match seed.below(20) {
+        0 => SIZES[2],
+        1..4 => SIZES[1],
+        _ => SIZES[0],
+    };
+    let kind = seed.below(6);
+    let name = ["SET", "RPUSH", "SADD", "HSET", "ZADD", "XADD"][kind];
+    let mut command = words(&[name, key]);
+    match kind {
+        0 => command.push(element(seed)),
+        5 => return make_stream(seed, key, count.min(SIZES[1]), commands),
+        _ => {
+            let only_numbers = seed.one_in(4);
+            for number in 0..count {
+                match kind {
+                    3 => command.push(element(seed)),
+                    4 => command.push(score(seed)),
+                    _ => {}
+                }
+                command.push(match only_numbers {
+                    true => (number * number).to_string().into_bytes(),
+                    false => element(seed),
+                });
+            }
+        }
+    }
+    commands.push(command);
+}
+
+fn score(seed: &mut SeededRng) -> Vec<u8> {
+    let score = (seed.next() as i64 >> (12 + seed.below(50))) as f64 / 8.0;
+    score.to_string().into_bytes()
+}
+
+/// A stream with a group, a consumer, and entries that it was given.
+fn make_stream(seed: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<Words>) {
+    for number in 1..=count {
+        let id = format!("{number}-{}", seed.below(5_u64));
+        let mut command = words(&["XADD", key, &id, "field"]);
+        command.push(element(seed));
+        commands.push(command);
+    }
+    if seed.one_in(2) {
+        commands.push(words(&["XDEL", key, "1-0", "1-1", "2-2"]));
+        commands.push(words(&["XGROUP", "CREATE", key, "group", "0"]));
+        commands.push(words(&[
+            "XREADGROUP",
+            "GROUP",
+            "group",
+            "one",
+            "COUNT",
+            "2",
+            "STREAMS",
+            key,
+            ">",
+        ]));
+    }
+}

@@ -1,0 +1,314 @@
+//! Writes of a source that do not arrive are counted in replicated state, and never acknowledged.
+
+use std::net::TcpListener;
+
+use crate::kit::{
+    Cluster, Redis, Server, TEST_TIMEOUT, TestClient, bulk, command, eventually, free_port, ok,
+};
+
+use super::cutover::start_replica_of;
+use super::quorate_prepared;
+use super::scripted::Source;
+
+fn replicate_from_scripted_source(server: &Server) -> (TcpListener, Source) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    server
+        .client()
+        .expect(&[(&format!("REPLICAOF 127.0.0.1 {port}"), "OK")]);
+    let source = Source::accept(&listener);
+    (listener, source)
+}
+
+/// Writes a marker, and waits until it is applied. Returns its bytes.
+fn sync_marker(source: &mut Source, ours: &mut TestClient, marker: &str) -> usize {
+    let bytes = source.write(&["SELECT 0", &format!("SET marker {marker}")]);
+    eventually("the marker arrives", || {
+        ours.run("GET marker") == bulk(marker)
+    });
+    bytes
+}
+
+#[test]
+fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
+    let http = free_port();
+    let mut server = Server::start(
+        3,
+        &[
+            "--eventual-databases",
+            "14",
+            "--http-port",
+            &http.to_string(),
+        ],
+    );
+    let (listener, mut source) = replicate_from_scripted_source(&server);
+    let mut ours = server.client();
+    source.full_sync("one", 100, b"");
+    // These do not depend on the selected database.
+    let mut complete = 100
+        + source.write(&[
+            "SET gone 1",
+            "SELECT 20",
+            "FLUSHDB",
+            "FLUSHALL",
+            "PUBLISH c m",
+        ]);
+    complete += sync_marker(&mut source, &mut ours, "a");
+    ours.expect(&[("EXISTS gone", ":0")]);
+    assert_eq!(ours.info("quorate_source_left_out"), "0");
+
+    source.write(&["RPUSH marker x"]);
+    sync_marker(&mut source, &mut ours, "b");
+    source.write(&[
+        "JSON.SET k $ 1",
+        "SELECT 14",
+        "SET k v",
+        "SELECT 20",
+        "SET k v",
+        "DEL k",
+    ]);
+    sync_marker(&mut source, &mut ours, "c");
+    let expect_counted = |ours: &mut TestClient| {
+        assert_eq!(ours.info("quorate_source_left_out"), "5");
+        let info = ours.run("INFO replication").text();
+        for text in [
+            "count=1,reason='rpush' failed with WRONGTYPE",
+            "count=1,reason=unsupported command 'json.set'",
+            "count=1,reason=database 14 is eventual",
+            "count=2,reason=database 20 does not exist",
+        ] {
+            assert!(info.contains(text), "{text}: {info}");
+        }
+    };
+    expect_counted(&mut ours);
+    assert_eq!(source.highest_acknowledged(), complete);
+    let metrics = || crate::http::Client::at(http).request("GET /metrics").text();
+    let port = listener.local_addr().unwrap().port();
+    let link = format!("redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{port}\"}}");
+    let text = metrics();
+    for line in [
+        &format!("{link} 1"),
+        "quorate_source_link_up 1",
+        "quorate_source_dropped_writes 5",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line}: {text}");
+    }
+
+    // From the log, then from a checkpoint.
+    for (cores, marker) in [(1, "d"), (2, "e")] {
+        server.kill();
+        server.launch_with_cores(cores);
+        (source, ours) = (Source::accept(&listener), server.client());
+        assert!(metrics().contains(&format!("{link} 0")));
+        source.send(b"+CONTINUE\r\n");
+        sync_marker(&mut source, &mut ours, marker);
+        expect_counted(&mut ours);
+        assert_eq!(source.highest_acknowledged(), complete);
+        ours.expect(&[("SAVE", "OK")]);
+    }
+
+    // A full sync resets the count. This one has a key in database 20, and one in the eventual database.
+    drop(source);
+    let mut source = Source::accept(&listener);
+    source.full_sync("two", 5000, b"\xFE\x14\x00\x01k\x01v\xFE\x0E\x00\x01k\x01v");
+    sync_marker(&mut source, &mut ours, "f");
+    assert_eq!(ours.info("quorate_source_left_out"), "2");
+    assert_eq!(source.highest_acknowledged(), 0);
+    drop(source);
+    let mut source = Source::accept(&listener);
+    source.full_sync("three", 9000, b"");
+    let sent = sync_marker(&mut source, &mut ours, "g");
+    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    assert_eq!(source.highest_acknowledged(), 9000 + sent);
+
+    // So does another source.
+    source.write(&["NOSUCH"]);
+    sync_marker(&mut source, &mut ours, "h");
+    let other = format!("REPLICAOF 127.0.0.1 {}", free_port());
+    assert!(ours.run(&other).is_error("ERR"));
+    assert_eq!(ours.run(&other), ok());
+    eventually("the count is reset", || {
+        ours.info("quorate_source_left_out") == "0"
+    });
+}
+
+#[test]
+fn the_dropped_count_survives_a_failover() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::of_three(&[]);
+    let (redis, endpoint) =
+        Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
+            cluster.set_namespace(0, command);
+            command.args(["--databases", "32"]);
+        });
+    let mut theirs = endpoint.open(TEST_TIMEOUT).unwrap();
+    super::live::replicate_from(&mut cluster.connect(0), redis.port());
+    super::live::await_phase(&cluster, "following");
+
+    // Messages reach every node, after the writes before them.
+    let mut subscribers = [0, 1, 2].map(|node| cluster.connect(node));
+    for subscriber in &mut subscribers {
+        subscriber.run("HELLO 3");
+        subscriber.run("CLIENT CONSISTENCY STALE");
+        subscriber.run("SUBSCRIBE channel");
+    }
+    theirs
+        .pipeline(&["MULTI", "SET k v", "PUBLISH channel m", "EXEC"])
+        .unwrap();
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.reply().unwrap().elements()[2], bulk("m"));
+        assert_eq!(subscriber.run("GET k"), bulk("v"));
+    }
+    assert_eq!(theirs.run("WAIT 1 60000").int(), 1);
+
+    theirs
+        .pipeline(&["SELECT 20", "SET k v", "SELECT 0"])
+        .unwrap();
+    let count =
+        |cluster: &Cluster, node| cluster.info(node, "replication", "quorate_source_left_out");
+    eventually("every node has the count", || {
+        (0..3).all(|node| count(&cluster, node) == "1")
+    });
+    cluster.kill(cluster.leader());
+    theirs.run("SET k later");
+    let leader = cluster.leader();
+    eventually("the stream goes on", || {
+        cluster.try_run(leader, "GET k") == Some(bulk("later"))
+    });
+    assert_eq!(theirs.run("WAIT 1 200").int(), 0);
+    let (source, target) = (
+        format!("127.0.0.1:{}", redis.port()),
+        cluster.address(cluster.follower()),
+    );
+    let refused = quorate_prepared(&["cutover", &source, &target], |command| {
+        cluster.set_namespace(0, command)
+    });
+    let output = refused.expect_failure();
+    assert!(output.contains("1 x database 20"), "{output}");
+}
+
+#[test]
+fn below_cluster_version_2_the_count_is_unknown() {
+    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let peers = cluster.peers(1);
+    let args = ["--cluster-peers", &peers, "--expect", "1"];
+    cluster.start_with(0, &args, Some(("QUORATE_SPEAKS", "1")));
+    cluster.wait_for_all(1);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (redis, endpoint) =
+        Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
+            cluster.set_namespace(0, command)
+        });
+    let (source, target) = (format!("127.0.0.1:{}", redis.port()), cluster.address(0));
+    let cutover = |cluster: &Cluster| {
+        quorate_prepared(&["cutover", &source, &target], |command| {
+            cluster.set_namespace(0, command)
+        })
+    };
+    let count = |cluster: &Cluster| cluster.info(0, "replication", "quorate_source_left_out");
+    let mut theirs = endpoint.open(TEST_TIMEOUT).unwrap();
+    super::live::replicate_from(&mut cluster.connect(0), redis.port());
+    super::live::await_phase(&cluster, "following");
+    let mut subscriber = cluster.connect(0);
+    subscriber.run("SUBSCRIBE channel");
+    theirs.pipeline(&["SET k v", "PUBLISH channel m"]).unwrap();
+    assert_eq!(subscriber.reply().unwrap().elements()[2], bulk("m"));
+    eventually("it arrives", || {
+        cluster.try_run(0, "GET k") == Some(bulk("v"))
+    });
+    assert_eq!(count(&cluster), "-1");
+    assert_eq!(theirs.run("WAIT 1 200").int(), 0);
+    let output = cutover(&cluster).expect_failure();
+    assert!(output.contains("an unknown number of writes"), "{output}");
+
+    cluster.stop(0);
+    cluster.start(0, &[]);
+    assert_eq!(theirs.run("WAIT 1 50000").int(), 1);
+    assert_eq!(count(&cluster), "0");
+    cutover(&cluster).expect_success();
+    assert_eq!(cluster.try_run(0, "GET k"), Some(bulk("v")));
+}
+
+#[test]
+fn chained_replication_starts_in_the_selected_database() {
+    let (master, replica) = (Redis::start(), Redis::start());
+    let (mut first, mut second) = (
+        TestClient::connect(master.port()),
+        TestClient::connect(replica.port()),
+    );
+    second.run(&format!("REPLICAOF 127.0.0.1 {}", master.port()));
+    super::cutover::await_link(&mut second, "up");
+    first.expect(&[
+        ("SELECT 5", "OK"),
+        ("SET before 1", "OK"),
+        ("WAIT 1 50000", ":1"),
+    ]);
+    let server = start_replica_of(replica.port(), 1, &[]);
+    first.expect(&[("SET after 1", "OK")]);
+    // The master may be named, too: the offsets are its own.
+    let [source, target] = [master.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
+    super::quorate(&["cutover", &source, &target]).expect_success();
+    server.client().expect(&[
+        ("DBSIZE", ":0"),
+        ("SELECT 5", "OK"),
+        ("MGET before after", "[1 1]"),
+    ]);
+}
+
+#[test]
+#[ignore = "sends 2 GB"]
+fn oversized_commands_cause_no_reconnect_loop() {
+    const MB: usize = 1024 * 1024;
+    let server = Server::start(2, &[]);
+    let (_listener, mut source) = replicate_from_scripted_source(&server);
+    let mut ours = server.client();
+    source.full_sync("one", 0, b"");
+    source.send(&command(
+        &[&["RPUSH", "list"][..], &vec!["x"; 2 * MB]].concat(),
+    ));
+    sync_marker(&mut source, &mut ours, "a");
+    assert_eq!(ours.run("LLEN list").int(), 2 * MB as i64);
+
+    // Larger than a client's transaction may be.
+    source.write(&["MULTI"]);
+    let set = command(&["SET", "large", &"x".repeat(8 * MB)]);
+    for _ in 0..70 {
+        source.send(&set);
+        source.write(&["INCR count"]);
+    }
+    source.write(&["EXEC"]);
+    sync_marker(&mut source, &mut ours, "b");
+    ours.expect(&[("GET count", "70")]);
+    assert_eq!(ours.info("quorate_source_left_out"), "0");
+
+    source.send(format!("*3\r\n$3\r\nSET\r\n$4\r\nhuge\r\n${}\r\n", 1400 * MB).as_bytes());
+    let piece = vec![b'x'; MB];
+    (0..1400).for_each(|_| source.send(&piece));
+    source.send(b"\r\n");
+    sync_marker(&mut source, &mut ours, "c");
+    assert_eq!(
+        ours.info("quorate_source_left_out_0"),
+        "count=1,reason='set' is too large"
+    );
+}
+
+/// The version that is announced for Valkey must not make a quorate source leave out what Valkey lacks.
+#[test]
+fn a_quorate_source_sends_what_valkey_cannot_hold() {
+    let source = Server::start(2, &[]);
+    let mut theirs = source.client();
+    let add = "XADD s IDMP producer one * a 1";
+    let id = theirs.run(add);
+    theirs.expect(&[("HSETEX synced EXAT 4102444800 FIELDS 1 f v", ":1")]);
+    let copy = start_replica_of(source.port(), 1, &[]);
+    theirs.expect(&[("HSETEX streamed EXAT 4102444800 FIELDS 1 f v", ":1")]);
+    let mut ours = copy.client();
+    theirs.expect(&[("SET last 1", "OK")]);
+    eventually("all has arrived", || ours.run("GET last") == bulk("1"));
+    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    ours.expect(&[("REPLICAOF NO ONE", "OK")]);
+    assert_eq!(ours.run(add), id);
+    for key in ["synced", "streamed"] {
+        ours.expect(&[(&format!("HEXPIRETIME {key} FIELDS 1 f"), "[:4102444800]")]);
+    }
+}

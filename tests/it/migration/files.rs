@@ -1,0 +1,256 @@
+//! Files of `redis-server` are taken, and those that are written here are taken there.
+
+use std::io::{self, Read};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
+
+use crate::clients::run;
+use crate::kit::{
+    Connection, Node, Redis, SeededRng, Server, TEST_TIMEOUT, encode, for_each_core_count, ok,
+};
+
+use super::data::fill;
+use super::{path_str, quorate};
+
+const KEYS: usize = 1200;
+
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+/// That both servers hold the same, as the program says.
+fn expect_same(one: u16, other: u16) {
+    let compared = quorate(&["compare", &address(one), &address(other)]).expect_success();
+    assert!(compared.contains("all the same"), "{compared}");
+}
+
+/// A `redis-server` with much in it, and the file that it saved.
+fn populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
+    let redis = Redis::start_on(directory, &[]);
+    let mut theirs = redis.connect();
+    fill(&mut theirs, &mut SeededRng::new(seed), KEYS);
+    assert_eq!(theirs.run("SAVE"), ok());
+    (redis, theirs)
+}
+
+#[test]
+fn an_rdb_file_round_trips() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (redis, mut theirs) = populated_redis(temp_dir.path(), 1);
+    let (file, digest) = (temp_dir.path().join("dump.rdb"), theirs.run("DEBUG DIGEST"));
+    for_each_core_count(|server| {
+        let ours = address(server.port());
+        let output = quorate(&["import", path_str(&file), "--to", &ours]).expect_success();
+        assert!(output.contains("keys"), "{output}");
+        expect_same(redis.port(), server.port());
+
+        let export_dir = tempfile::tempdir().unwrap();
+        let exported = export_dir.path().join("dump.rdb");
+        quorate(&["export", "--from", &ours, path_str(&exported)]).expect_success();
+        quorate(&["verify", path_str(&exported)]).expect_success();
+        let fetched = export_dir.path().join("fetched.rdb");
+        let port = server.port().to_string();
+        let args = ["-p", &port, "--rdb", path_str(&fetched)].map(String::from);
+        run(Path::new("redis-cli"), &args, None);
+        quorate(&["verify", path_str(&fetched)]).expect_success();
+        let reloaded = Redis::start_on(export_dir.path(), &[]);
+        assert_eq!(reloaded.connect().run("DEBUG DIGEST"), digest);
+        expect_same(redis.port(), reloaded.port());
+    });
+}
+
+#[test]
+fn import_filters_by_database_and_pattern() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (_redis, mut theirs) = populated_redis(temp_dir.path(), 4);
+    theirs.run("SELECT 5");
+    let wanted = theirs.run("KEYS key:1*").elements().len() as i64;
+    let server = Server::start(1, &[]);
+    let (file, ours) = (temp_dir.path().join("dump.rdb"), address(server.port()));
+    let only = ["--db", "5", "--match", "key:1*"];
+    quorate(&[&["import", path_str(&file), "--to", &ours][..], &only].concat()).expect_success();
+    let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    assert_eq!(ours.run("DBSIZE").int(), 0);
+    ours.run("SELECT 5");
+    assert_eq!(ours.run("DBSIZE").int(), wanted);
+}
+
+/// Carries connections to a server, and breaks the first of two behind so many bytes.
+fn flaky_proxy(port: u16, bytes: u64) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy_port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for limit in [bytes, u64::MAX] {
+            let (client, _) = listener.accept().unwrap();
+            let server = TcpStream::connect(("127.0.0.1", port)).unwrap();
+            let reply_streams = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            std::thread::spawn(move || {
+                let (mut from, mut to) = reply_streams;
+                let _ = io::copy(&mut from, &mut to);
+            });
+            let _ = io::copy(&mut (&client).take(limit), &mut &server);
+            let _ = (
+                client.shutdown(Shutdown::Both),
+                server.shutdown(Shutdown::Both),
+            );
+        }
+    });
+    proxy_port
+}
+
+#[test]
+fn an_interrupted_import_resumes() {
+    assert!(import_with_interruption("PING").contains("resuming at byte"));
+}
+
+#[test]
+fn an_interrupted_import_starts_over_if_the_target_changed() {
+    let overwrite = "EVAL for\tn=0,79\tdo\tredis.call('set','text:'..n,1)end 0";
+    assert!(import_with_interruption(overwrite).contains("starting over"));
+}
+
+/// The output of the second attempt, which must complete the data.
+fn import_with_interruption(between: &str) -> String {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let (mut theirs, mut seed) = (redis.connect(), SeededRng::new(5));
+    for number in 0..80 {
+        let text: Vec<u8> = (0..1 << 14)
+            .flat_map(|_| seed.next().to_le_bytes())
+            .collect();
+        let key = format!("text:{number}");
+        assert_eq!(
+            theirs.call(&[&b"SET"[..], key.as_bytes(), &text]).unwrap(),
+            ok()
+        );
+    }
+    assert_eq!(theirs.run("SAVE"), ok());
+    let server = Server::start(1, &[]);
+    // The fourth batch breaks: the first is answered then.
+    let ours = address(flaky_proxy(server.port(), 4 << 20));
+    let file = temp_dir.path().join("dump.rdb");
+    let import = ["import", path_str(&file), "--to", &ours];
+    let broken = quorate(&import).expect_failure();
+    assert!(
+        broken.contains("run the same command to resume"),
+        "{broken}"
+    );
+    let words: Vec<&str> = between.split(' ').collect();
+    assert!(!server.client().call(&words).is_error(""));
+    let output = quorate(&import).expect_success();
+    expect_same(redis.port(), server.port());
+    output
+}
+
+#[test]
+fn import_and_restore_create_a_data_directory() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (redis, _theirs) = populated_redis(temp_dir.path(), 2);
+    let (file, new) = (
+        temp_dir.path().join("dump.rdb"),
+        temp_dir.path().join("new"),
+    );
+    quorate(&["import", path_str(&file), "--dir", path_str(&new)]).expect_success();
+    let twice = quorate(&["import", path_str(&file), "--dir", path_str(&new)]).expect_failure();
+    assert!(twice.contains("new"), "{twice}");
+    let mut node = Node::start(&new, &["--cores", "3"]);
+    node.connect();
+    expect_same(redis.port(), node.port);
+
+    // What is kept of backups, and what becomes of one.
+    let (backups, restored) = (
+        temp_dir.path().join("backups"),
+        temp_dir.path().join("restored"),
+    );
+    std::fs::create_dir(&backups).unwrap();
+    std::fs::write(backups.join("quorate-20200101-000000.rdb"), "old").unwrap();
+    std::fs::write(backups.join("other.rdb"), "not ours").unwrap();
+    let from = address(node.port);
+    quorate(&["backup", "--from", &from, path_str(&backups), "--keep", "1"]).expect_success();
+    let names = std::fs::read_dir(&backups).unwrap();
+    let names = names.map(|item| item.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    assert!(names.len() == 2 && names[0] == "other.rdb", "{names:?}");
+    let backup = backups.join(&names[1]);
+    quorate(&["restore", path_str(&backup), "--dir", path_str(&restored)]).expect_success();
+    let mut node = Node::start(&restored, &["--cores", "1"]);
+    node.connect();
+    expect_same(redis.port(), node.port);
+}
+
+#[test]
+fn a_redis_aof_is_imported() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(
+        temp_dir.path(),
+        &["--appendonly", "yes", "--appendfsync", "no"],
+    );
+    let mut theirs = redis.connect();
+    fill(&mut theirs, &mut SeededRng::new(3), KEYS / 4);
+    // The file begins as an RDB file then, and goes on as commands.
+    assert!(!theirs.run("BGREWRITEAOF").is_error(""));
+    crate::kit::eventually("the log was written anew", || {
+        let info = theirs.run("INFO persistence").text();
+        info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+    });
+    for line in ["MULTI", "INCR counter", "RPUSH more 1 2 3", "SELECT 5"] {
+        theirs.run(line);
+    }
+    assert!(!theirs.run("EXEC").is_error(""));
+    theirs.run("SPOP key:1");
+    let log = temp_dir.path().join("appendonlydir");
+    let server = Server::start(3, &[]);
+    quorate(&["import", path_str(&log), "--to", &address(server.port())]).expect_success();
+    expect_same(redis.port(), server.port());
+}
+
+#[test]
+fn keys_do_not_expire_during_aof_replay() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("appendonly.aof");
+    let mut log = Vec::new();
+    for line in [
+        "SELECT 0",
+        "HSET session a 1",
+        "PEXPIREAT session 1000",
+        "HSET session b 2",
+        "PEXPIREAT session 4000000000000",
+        "SET gone 1 PXAT 2000",
+        "APPEND gone 2",
+        "SELECT 20",
+        "SET session other",
+        "SELECT 1",
+        "SET next 1",
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        encode(&words, &mut log);
+    }
+    std::fs::write(&file, log).unwrap();
+    for_each_core_count(|server| {
+        let ours = address(server.port());
+        let output = quorate(&["import", path_str(&file), "--to", &ours]).expect_incomplete();
+        assert!(output.contains("database 20"), "{output}");
+        let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+        assert_eq!(ours.run("HLEN session").int(), 2);
+        assert_eq!(ours.run("PEXPIRETIME session").int(), 4_000_000_000_000);
+        assert_eq!(ours.run("EXISTS gone").int(), 0);
+        ours.run("SELECT 1");
+        assert_eq!(ours.run("GET next").text(), "1");
+    });
+}
+
+#[test]
+fn keys_are_exported_as_json_lines() {
+    let server = Server::start(1, &[]);
+    let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    for line in ["SET text some", "RPUSH list a b", "ZADD scores 1.5 one"] {
+        assert!(!ours.run(line).is_error(""));
+    }
+    let from = address(server.port());
+    let args = ["export", "--from", &from, "-", "--format", "jsonl"];
+    let output = quorate(&args).expect_success();
+    for part in ["\"text\"", "\"some\"", "[\"a\",\"b\"]", "1.5"] {
+        assert!(output.contains(part), "{part} in {output}");
+    }
+}

@@ -1,0 +1,550 @@
+//! The tools and scheduled backups with a partitioned cluster.
+
+use std::path::{Path, PathBuf};
+
+use crate::kit::{
+    Cluster, Connection, Node, Redis, bulk, eventually, field, format_reply, free_port, integer, ok,
+};
+
+use super::s3_mock::Bucket;
+use super::{Outcome, path_str, quorate, quorate_prepared};
+
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+
+/// Keys that [`fill`] writes.
+const KEYS: usize = 302;
+
+/// Starts `nodes` as a cluster in which each is a group.
+fn partition(cluster: &mut Cluster, nodes: std::ops::Range<usize>, args: &[&str]) {
+    let peers: Vec<String> = nodes.clone().map(|node| cluster.address(node)).collect();
+    let (peers, count) = (peers.join(","), nodes.len().to_string());
+    let bootstrap_args = [
+        "--cluster-peers",
+        &peers,
+        "--expect",
+        &count,
+        "--groups",
+        &count,
+    ];
+    for node in nodes.clone() {
+        cluster.start(node, &[&bootstrap_args, args].concat());
+    }
+    nodes
+        .clone()
+        .for_each(|node| await_groups(cluster, node, nodes.len()));
+}
+
+fn await_groups(cluster: &Cluster, node: usize, groups: usize) {
+    eventually("the groups are formed", || {
+        let info = cluster
+            .try_run(node, "CLUSTER INFO")
+            .map(|info| info.text());
+        let info = info.unwrap_or_default();
+        field(&info, "cluster_state") == Some("ok")
+            && field(&info, "cluster_size") == Some(&groups.to_string())
+            && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
+    });
+}
+
+/// Starts `node`, and gives it the slots of node 0's only group from `slot` on.
+fn split_off(cluster: &mut Cluster, node: usize, slot: u16) {
+    cluster.start(
+        node,
+        &["--join", &cluster.address(0), "--join-as", "learner"],
+    );
+    let split = format!("RAFT SPLIT {} SLOT {slot} FORCE", cluster.address(node));
+    eventually("the split is accepted", || {
+        cluster.try_run(0, &split) == Some(ok())
+    });
+    (0..=node).for_each(|node| await_groups(cluster, node, 2));
+}
+
+fn tool(cluster: &Cluster, args: &[&str]) -> Outcome {
+    quorate_prepared(args, |command| cluster.set_namespace(0, command))
+}
+
+fn fill(mut connection: Connection) {
+    let mut lines: Vec<String> = (0..200).map(|at| format!("SET key:{at} {at}")).collect();
+    lines.push("XADD stream 1-1 a b".into());
+    lines.push("XGROUP CREATE stream readers 0".into());
+    lines.push("XREADGROUP GROUP readers one STREAMS stream >".into());
+    lines.push("SET expiring value EX 1000".into());
+    lines.push("SELECT 3".into());
+    lines.extend((0..100).map(|at| format!("HSET hash:{at} field {at}")));
+    for reply in connection.pipeline(&lines).unwrap() {
+        assert!(!reply.is_error(""), "{reply:?}");
+    }
+    let loaded = connection.call(&["FUNCTION", "LOAD", LIBRARY]);
+    assert_eq!(loaded.unwrap(), bulk("lib"));
+}
+
+/// The backups in a folder, the oldest first.
+fn backups(folder: &Path) -> Vec<PathBuf> {
+    let items = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = items.map(|item| item.path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|end| end == "rdb"));
+    paths.sort();
+    paths
+}
+
+fn assert_contains(output: String, part: &str) {
+    assert!(output.contains(part), "{output}");
+}
+
+#[test]
+fn tools_cover_all_groups() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    partition(&mut cluster, 0..2, &[]);
+    partition(&mut cluster, 2..5, &["--follower-mode", "redirect"]);
+    let (from, to) = (cluster.address(1), cluster.address(3));
+    fill(cluster.connect(0));
+    assert_eq!(
+        cluster.try_run(0, "ACL SETUSER app on >secret +get ~*"),
+        Some(ok())
+    );
+    let folder = temp_dir.path().join("backups");
+    let compare = || tool(&cluster, &["compare", &from, &to]);
+    let expect_same =
+        || assert_contains(compare().expect_success(), &format!("{KEYS} keys compared"));
+
+    tool(&cluster, &["backup", "--from", &from, path_str(&folder)]).expect_success();
+    let restore = ["restore", path_str(&folder), "--to", &to];
+    tool(&cluster, &restore).expect_success();
+    expect_same();
+    assert_eq!(cluster.try_run(4, "AUTH app secret"), Some(ok()));
+    assert_contains(tool(&cluster, &restore).expect_failure(), "is not empty");
+
+    // --flush reaches every group.
+    let aof = temp_dir.path().join("flush.aof");
+    std::fs::write(&aof, "*1\r\n$8\r\nFLUSHALL\r\n").unwrap();
+    for (format, filter) in [("rdb", &[][..]), ("jsonl", &["--match", "*"])] {
+        let flush = ["import", path_str(&aof), "--flush", "--to", &to];
+        tool(&cluster, &[&flush, filter].concat()).expect_success();
+        assert_contains(compare().expect_failure(), &format!("{KEYS} differences"));
+        let file = temp_dir.path().join(format);
+        let export = [
+            "export",
+            "--from",
+            &from,
+            "--format",
+            format,
+            path_str(&file),
+        ];
+        assert_contains(
+            tool(&cluster, &export).expect_success(),
+            &format!("{KEYS} keys"),
+        );
+        tool(&cluster, &["import", path_str(&file), "--to", &to]).expect_success();
+        expect_same();
+    }
+
+    // None of this speaks against another split.
+    for (node, kind) in (0..5).flat_map(|node| [(node, "pergroup"), (node, "slotmap")]) {
+        let used = cluster.info(node, "cluster", &format!("cluster_{kind}_commands"));
+        assert_eq!(used, "", "node {node}");
+    }
+
+    // A user without INFO is not shown one group as if it were all.
+    assert_eq!(
+        cluster.try_run(0, "ACL SETUSER reader on >x +@read ~*"),
+        Some(ok())
+    );
+    let source = format!("redis://reader:x@{from}");
+    let output = tool(&cluster, &["import", &source, "--to", &to]).expect_failure();
+    assert_contains(output, "CLUSTER SLOTS");
+
+    cluster.kill(0);
+    let lost = temp_dir.path().join("lost");
+    for name in ["backup", "export"] {
+        let output = tool(&cluster, &[name, "--from", &from, path_str(&lost)]).expect_failure();
+        assert_contains(output, "the group of slots");
+        assert!(!lost.exists());
+    }
+    tool(&cluster, &["compare", &from, &to]).expect_failure();
+}
+
+#[test]
+fn scheduled_backups_are_per_group_after_a_split() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let [folder, data] = ["backups", "data"].map(|name| temp_dir.path().join(name));
+    let mut cluster = Cluster::on_loopback(
+        2,
+        1,
+        &["--backup-dir", path_str(&folder), "--backup-keep", "2"],
+    );
+    cluster.bootstrap(1);
+    assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
+    fill(cluster.connect(0));
+    tool(
+        &cluster,
+        &["backup", "--from", &cluster.address(0), path_str(&folder)],
+    )
+    .expect_success();
+    split_off(&mut cluster, 1, 5000);
+    let groups = ["slots-0-4999", "slots-5000-16383"].map(|name| folder.join(name));
+    eventually("each group has a backup", || {
+        groups.iter().all(|one| backups(one).len() == 1)
+    });
+    let [unsplit, first] = [&folder, &groups[0]].map(|one| backups(one).pop().unwrap());
+    assert_contains(
+        quorate(&["verify", path_str(&first)]).expect_success(),
+        "slots 0-4999",
+    );
+
+    let restore =
+        |words: &[&str]| quorate(&[&["restore", "--dir", path_str(&data)], words].concat());
+    assert_contains(
+        restore(&[path_str(&first)]).expect_failure(),
+        "no backup holds slots 5000-16383",
+    );
+    let output = restore(&[path_str(&first), path_str(&unsplit)]).expect_failure();
+    assert_contains(output, "two of the backups hold slots 0-4999");
+    // No key is in both files, though each side may still have held the other's.
+    assert_contains(
+        restore(&[path_str(&folder)]).expect_success(),
+        &format!("\n{KEYS} keys imported"),
+    );
+    let mut node = Node::start(&data, &[]);
+    assert_eq!(node.connect().run("DBSIZE"), integer(202));
+    assert_eq!(node.connect().run("FCALL one 0"), integer(1));
+
+    // The older backup of all slots does not stand in for a missing group.
+    std::fs::remove_dir_all(&groups[1]).unwrap();
+    let other = temp_dir.path().join("other");
+    let output =
+        quorate(&["restore", path_str(&folder), "--dir", path_str(&other)]).expect_failure();
+    assert_contains(output, "no backup holds slots 5000-16383");
+}
+
+#[test]
+fn a_schedule_prunes_the_backups_from_before_a_split() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let schedule = [
+        "--backup-dir",
+        path_str(temp_dir.path()),
+        "--backup-keep",
+        "1",
+    ];
+    let mut cluster = Cluster::on_loopback(2, 1, &schedule);
+    cluster.bootstrap(1);
+    tool(
+        &cluster,
+        &[
+            "backup",
+            "--from",
+            &cluster.address(0),
+            path_str(temp_dir.path()),
+        ],
+    )
+    .expect_success();
+    assert!(!backups(temp_dir.path()).is_empty());
+    split_off(&mut cluster, 1, 5000);
+    eventually("it is pruned", || backups(temp_dir.path()).is_empty());
+    for group in ["slots-0-4999", "slots-5000-16383"] {
+        assert_eq!(backups(&temp_dir.path().join(group)).len(), 1);
+    }
+}
+
+#[test]
+fn backups_from_before_a_split_are_pruned_from_a_bucket() {
+    // Outside a `Cluster`'s network, where the bucket is.
+    let (bucket, temp_dirs) = (
+        Bucket::start(),
+        [(); 2].map(|()| tempfile::tempdir().unwrap()),
+    );
+    let ports = [(); 2].map(|()| free_port());
+    let [from, learner] = ports.map(|port| format!("127.0.0.1:{port}"));
+    let start = |at: usize, args: &[&str]| {
+        let args = [&["--cores", "1"], args].concat();
+        Node::start_from(None, ports[at], temp_dirs[at].path(), &args)
+    };
+    let mut first = start(0, &["--cluster-peers", &from, "--expect", "1"]);
+    let mut connection = first.connect();
+    eventually("a leader", || connection.run("SET key value") == ok());
+    let back_up = || {
+        let args = ["backup", "--from", &from, "s3://bucket/all", "--keep", "2"];
+        super::buckets::quorate(&bucket, "http", &[], &args).expect_success();
+        let keys = Vec::from_iter(bucket.state().objects.keys().cloned());
+        ["all/quorate-", "all/slots-0-4999/", "all/slots-5000-16383/"]
+            .map(|folder| keys.iter().filter(|key| key.starts_with(folder)).count())
+    };
+    assert_eq!(back_up(), [1, 0, 0]);
+    let _second = start(1, &["--join", &from, "--join-as", "learner"]);
+    let split = format!("RAFT SPLIT {learner} SLOT 5000 FORCE");
+    eventually("the split is accepted", || connection.run(&split) == ok());
+    assert_eq!(back_up(), [1, 1, 1]);
+    assert_eq!(back_up(), [0, 2, 2]);
+
+    // A restore finds the groups' subfolders.
+    let data = tempfile::tempdir().unwrap();
+    let restore = ["restore", "s3://bucket/all", "--dir", path_str(data.path())];
+    super::buckets::quorate(&bucket, "http", &[], &restore).expect_success();
+    let mut restored = Node::start(data.path(), &[]);
+    assert_eq!(restored.connect().run("GET key"), bulk("value"));
+}
+
+#[test]
+fn some_slots_are_restored_from_their_newest_backups() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let folder = temp_dir.path().join("backups");
+    let mut cluster = Cluster::on_loopback(2, 2, &[]);
+    cluster.bootstrap(1);
+    let back_up = |cluster: &Cluster, value: &str| {
+        // In slots 3300, 7365 and 15495.
+        for key in ["b", "c", "a"] {
+            assert_eq!(
+                cluster.try_run(0, &format!("SET {key} {value}")),
+                Some(ok())
+            );
+        }
+        let user = format!("ACL SETUSER {value} on >secret");
+        assert_eq!(cluster.try_run(0, &user), Some(ok()));
+        tool(
+            cluster,
+            &["backup", "--from", &cluster.address(0), path_str(&folder)],
+        )
+        .expect_success();
+    };
+    back_up(&cluster, "old");
+    split_off(&mut cluster, 1, 5000);
+    back_up(&cluster, "new");
+    let data = temp_dir.path().join("data");
+    let restore = |from: &Path, options: &[&str]| {
+        quorate(
+            &[
+                &[
+                    "restore",
+                    path_str(from),
+                    "--dir",
+                    path_str(&data),
+                    "--slots",
+                ],
+                options,
+            ]
+            .concat(),
+        )
+    };
+    let restored = |from: &Path, options: &[&str]| {
+        restore(from, options).expect_success();
+        let mut node = Node::start(&data, &[]);
+        let found = ["MGET b c a", "ACL USERS"].map(|line| format_reply(&node.connect().run(line)));
+        drop(node);
+        std::fs::remove_dir_all(&data).unwrap();
+        found.join(" ")
+    };
+    assert_eq!(
+        restored(&folder, &["5000-9999"]),
+        "[nil new nil] [default new old]"
+    );
+    std::fs::remove_dir_all(folder.join("slots-5000-16383")).unwrap();
+    assert_eq!(
+        restored(&folder, &["5000-16383"]),
+        "[nil old old] [default old]"
+    );
+    assert_eq!(
+        restored(&folder, &["0-9999"]),
+        "[new old nil] [default new old]"
+    );
+
+    let lower = backups(&folder.join("slots-0-4999")).remove(0);
+    for (options, reason) in [
+        (&["0-9999"][..], "no backup holds slots 5000-9999"),
+        (
+            &["5000-9999", "--allow-partial"],
+            "no backup holds slots 5000-9999",
+        ),
+        (&["9-1"], "invalid slot range"),
+        (&["0-9", "--to", &cluster.address(0)], "--slots needs --dir"),
+    ] {
+        assert_contains(restore(&lower, options).expect_failure(), reason);
+        assert!(!data.exists());
+    }
+    let partial = restored(&lower, &["0-9999", "--allow-partial"]);
+    assert_eq!(partial, "[new nil nil] [default new old]");
+}
+
+#[test]
+fn the_other_groups_are_saved_while_one_is_down() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| temp_dir.path().join(name);
+    let mut cluster = Cluster::on_loopback(2, 2, &[]);
+    cluster.bootstrap(1);
+    assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
+    fill(cluster.connect(0));
+    split_off(&mut cluster, 1, 5000);
+    let (from, folder) = (cluster.address(1), path("backups"));
+    let backup = ["backup", "--from", &from, path_str(&folder), "--keep", "1"];
+    tool(&cluster, &backup).expect_success();
+    let stored = || ["slots-0-4999", "slots-5000-16383"].map(|name| backups(&folder.join(name)));
+    let before = stored();
+    let partial = |cluster: &Cluster, args: &[&str]| {
+        let output = tool(cluster, &[args, &["--allow-partial"]].concat()).expect_success();
+        assert_contains(output, "left out: 1 x the group of slots 0-4999");
+    };
+
+    cluster.pause(0);
+    partial(&cluster, &backup);
+    let after = stored();
+    assert_eq!((&after[0], after[1].len()), (&before[0], 1));
+    assert_ne!(after[1], before[1]);
+
+    cluster.kill(0);
+    let all_keys = format!("{KEYS} keys imported");
+    for format in ["rdb", "jsonl"] {
+        let [file, imported, data] =
+            ["", "-imported", "-data"].map(|end| path(&format!("{format}{end}")));
+        partial(
+            &cluster,
+            &[
+                "export",
+                "--from",
+                &from,
+                "--format",
+                format,
+                path_str(&file),
+            ],
+        );
+        assert_contains(
+            quorate(&["verify", path_str(&file)]).expect_incomplete(),
+            "slots 0-4999",
+        );
+        let import = ["import", path_str(&file), "--dir", path_str(&imported)];
+        assert_contains(quorate(&import).expect_incomplete(), "slots 0-4999");
+        let restore = ["restore", "--dir", path_str(&data), path_str(&file)];
+        assert_contains(
+            quorate(&restore).expect_failure(),
+            "no backup holds slots 0-4999",
+        );
+        let completed = quorate(&[&restore[..], &[path_str(&before[0][0])]].concat());
+        assert_contains(completed.expect_success(), &all_keys);
+    }
+    let restored = quorate(&[
+        "restore",
+        path_str(&folder),
+        "--dir",
+        path_str(&path("data")),
+    ]);
+    assert_contains(restored.expect_success(), &all_keys);
+
+    // A folder that cannot be written is no group that is down.
+    let file = path("rdb");
+    tool(
+        &cluster,
+        &[
+            "backup",
+            "--from",
+            &from,
+            path_str(&file),
+            "--allow-partial",
+        ],
+    )
+    .expect_failure();
+}
+
+#[test]
+fn a_group_without_a_quorum_keeps_its_backups() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    cluster.bootstrap(2);
+    split_off(&mut cluster, 2, 5000);
+    let from = cluster.address(2);
+    let backup = [
+        "backup",
+        "--from",
+        &from,
+        path_str(temp_dir.path()),
+        "--keep",
+        "1",
+        "--allow-partial",
+    ];
+    tool(&cluster, &backup).expect_success();
+    let last = backups(&temp_dir.path().join("slots-0-4999")).remove(0);
+    let follower = usize::from(cluster.field(0, "raft_role") == "leader");
+    cluster.kill(follower);
+    eventually("the quorum is lost", || {
+        cluster.field(1 - follower, "raft_has_quorum") == "0"
+    });
+    assert_contains(
+        tool(&cluster, &backup).expect_success(),
+        "the group of slots 0-4999",
+    );
+    assert!(last.exists());
+    assert_eq!(backups(&temp_dir.path().join("slots-5000-16383")).len(), 1);
+}
+
+#[test]
+fn a_redis_cluster_is_imported_into_groups() {
+    let temp_dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
+    let buses = [(); 2].map(|()| free_port().to_string());
+    let masters = [0, 1].map(|at| {
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[at]];
+        Redis::start_on(temp_dirs[at].path(), &options)
+    });
+    let mut sources = [0, 1].map(|at| masters[at].connect());
+    assert_eq!(sources[0].run("CLUSTER ADDSLOTSRANGE 0 3000"), ok());
+    assert_eq!(sources[1].run("CLUSTER ADDSLOTSRANGE 3001 16383"), ok());
+    let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", masters[1].port(), buses[1]);
+    assert_eq!(sources[0].run(&meet), ok());
+
+    let ports = [(); 2].map(|()| free_port());
+    let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    let peers = addresses.join(",");
+    let args = [
+        "--cores",
+        "1",
+        "--cluster-peers",
+        &peers,
+        "--expect",
+        "2",
+        "--groups",
+        "2",
+    ];
+    let mut nodes =
+        [0, 1].map(|at| Node::start_from(None, ports[at], temp_dirs[2 + at].path(), &args));
+    let writes: Vec<String> = (0..300).map(|at| format!("SET key:{at} {at}")).collect();
+    for connection in nodes
+        .iter_mut()
+        .map(Node::connect)
+        .chain(sources)
+        .collect::<Vec<_>>()
+        .iter_mut()
+    {
+        eventually("the cluster is up", || {
+            let info = connection.run("CLUSTER INFO").text();
+            info.contains("cluster_state:ok") && info.contains("cluster_size:2")
+        });
+    }
+    for master in &masters {
+        // Each takes its own keys.
+        master.connect().pipeline(&writes).unwrap();
+    }
+    let (url, to) = (
+        format!("redis://127.0.0.1:{}", masters[0].port()),
+        &addresses[1],
+    );
+    assert_contains(
+        quorate(&["import", &url, "--to", to]).expect_success(),
+        "300 keys imported",
+    );
+    assert_contains(
+        quorate(&["compare", &url, to]).expect_success(),
+        "300 keys compared",
+    );
+    assert_contains(
+        quorate(&["cutover", &url, to]).expect_failure(),
+        "the target is partitioned",
+    );
+
+    // Redis loads the joined snapshots.
+    let temp_dir = tempfile::tempdir().unwrap();
+    quorate(&[
+        "export",
+        "--from",
+        to,
+        path_str(&temp_dir.path().join("dump.rdb")),
+    ])
+    .expect_success();
+    let redis = Redis::start_on(temp_dir.path(), &[]);
+    assert_eq!(redis.connect().run("DBSIZE"), integer(300));
+}

@@ -1,0 +1,88 @@
+//! Files that are cut, damaged or made to harm: said where, and in little memory.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+
+use crate::kit::{Redis, SeededRng};
+
+use super::data::fill;
+use super::{path_str, quorate_prepared};
+
+/// More than a small file takes, whatever it claims.
+const MEMORY_MAX: u64 = 100 << 20;
+
+const ROUNDS: usize = 12;
+
+/// Reads a file that is wrong, and says at which byte it was found so.
+fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
+    std::fs::write(file, bytes).unwrap();
+    let outcome = quorate_prepared(&["verify", path_str(file)], |command| {
+        // SAFETY: setrlimit is async-signal-safe and touches nothing of this process.
+        unsafe {
+            command.pre_exec(|| {
+                let limit = libc::rlimit {
+                    rlim_cur: MEMORY_MAX,
+                    rlim_max: MEMORY_MAX,
+                };
+                match libc::setrlimit(libc::RLIMIT_DATA, &raw const limit) {
+                    0 => Ok(()),
+                    _ => Err(std::io::Error::last_os_error()),
+                }
+            });
+        }
+    });
+    // Where it wants more memory, it does not live to say what is wrong.
+    let output = outcome.expect_failure();
+    let at = output.split_once("byte ").map(|(_, rest)| rest);
+    let digits = at.and_then(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
+    let position = digits.and_then(|digits| digits.parse().ok());
+    position.unwrap_or_else(|| panic!("no position: {output}"))
+}
+
+#[test]
+fn corruption_is_reported_with_its_offset() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let (mut theirs, mut seed) = (redis.connect(), SeededRng::new(9));
+    fill(&mut theirs, &mut seed, 200);
+    theirs.run("SAVE");
+    let intact = std::fs::read(temp_dir.path().join("dump.rdb")).unwrap();
+    let file = temp_dir.path().join("bad.rdb");
+    for _ in 0..ROUNDS {
+        let at = seed.below(intact.len());
+        assert!(error_offset(&file, &intact[..at]) <= at as u64);
+        let mut damaged = intact.clone();
+        damaged[at] ^= 1 << seed.below(8_u32);
+        error_offset(&file, &damaged);
+    }
+}
+
+#[test]
+fn forged_lengths_allocate_no_memory() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("bad.rdb");
+    let length = |length: u64| [&[0x81][..], &length.to_be_bytes()].concat();
+    let record = |kind: u8, value: &[u8]| [&[kind, 1, b'k'][..], value].concat();
+    let compressed = |packed: u64, unpacked: u64| {
+        // What follows says: the byte before, again and again.
+        let parts = [&[0xC3][..], &length(packed), &length(unpacked), &[0, b'x']];
+        [&parts.concat()[..], &[0xE0_u8, 0xFF, 0].repeat(1000)].concat()
+    };
+    let contents = [
+        record(0, &length(u64::MAX)),
+        record(0, &length(500 << 20)),
+        record(0, &compressed(3002, 500 << 20)),
+        record(0, &compressed(u64::MAX, 10)),
+        record(1, &length(u64::MAX)),
+        record(2, &length(1 << 40)),
+        record(4, &length(1 << 62)),
+        record(5, &length(1 << 33)),
+        record(18, &length(1 << 60)),
+        record(21, &length(u64::MAX)),
+        [&[0xFB][..], &length(1 << 60), &length(1 << 60)].concat(),
+    ];
+    for content in contents {
+        let bytes = [&b"REDIS0011"[..], &content].concat();
+        assert!(error_offset(&file, &bytes) <= bytes.len() as u64);
+    }
+}

@@ -1,0 +1,164 @@
+//! Commands that only Redis 8 and Valkey 9 send, in a replication stream and in an AOF.
+
+use std::path::Path;
+
+use crate::kit::{Redis, Server, TestClient, eventually, ok};
+
+use super::{path_str, quorate};
+
+const BOTH: &[&str] = &[
+    "MSETEX 3 a 1 b 2 ex 3 NX EX 1000",
+    "MSETEX 2 a 4 b 5 XX KEEPTTL",
+    "MSETEX 1 latest 1 PXAT 9223372036854775807",
+    // These have expired when the AOF is imported, but for the commands after them.
+    "MULTI",
+    "MSETEX 1 kept 1 PX 300",
+    "PERSIST kept",
+    "HSETEX fields PX 300 FIELDS 2 kept 1 renewed 2",
+    "HPERSIST fields FIELDS 1 kept",
+    "HEXPIRE fields 1000 FIELDS 1 renewed",
+    "EXEC",
+    "ZADD z 1 x 2 y",
+];
+
+const REDIS: &[&str] = &[
+    "SET a 6 IFNE 0",
+    "SET a 7 IFEQ 6 XX",
+    "SET b 8 IFDNE 0000000000000000 KEEPTTL",
+    "DELEX ex IFEQ 3",
+    "INCREX count BYINT 20 UBOUND 9 SATURATE EX 1000",
+    "INCREX share BYFLOAT 0.5",
+    "BITOP ONE one a b count",
+    "BITOP DIFF diff a b",
+    "ZUNIONSTORE counted 2 z z AGGREGATE COUNT",
+];
+
+const VALKEY: &[&str] = &[
+    "HSETEX h NX FIELDS 1 f v",
+    "HSETEX h XX FNX EX 1000 FIELDS 1 g v",
+    "GEOADD g 1 1 in 9 9 out",
+    "GEOSEARCHSTORE inside g BYPOLYGON 3 0 0 5 0 0 5",
+];
+
+fn expect_same(redis: &Redis, server: &Server) {
+    let [source, target] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
+    let compared = quorate(&["compare", &source, &target]).expect_success();
+    assert!(compared.contains("all the same"), "{compared}");
+}
+
+fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
+    let Some(redis) = Redis::start_pinned(name, dir, &["--appendonly", "yes"]) else {
+        return;
+    };
+    let (replica, mut theirs) = (Server::start(5, &[]), TestClient::connect(redis.port()));
+    let mut ours = replica.client();
+    assert_eq!(
+        ours.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
+        ok()
+    );
+    eventually("it follows", || {
+        ours.info("quorate_source_phase") == "following"
+    });
+    for line in BOTH.iter().chain(commands) {
+        assert!(!theirs.run(line).is_error(""), "{line}");
+    }
+    assert_eq!(theirs.run("WAIT 1 60000").int(), 1);
+    assert_eq!(ours.info("quorate_source_left_out"), "0");
+    expect_same(&redis, &replica);
+
+    assert_eq!(theirs.run("WAITAOF 1 0 0").elements()[0].int(), 1);
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    let (importer, files) = (Server::start(5, &[]), dir.join("appendonlydir"));
+    let to = format!("127.0.0.1:{}", importer.port());
+    quorate(&["import", path_str(&files), "--to", &to]).expect_success();
+    expect_same(&redis, &importer);
+}
+
+#[test]
+fn redis_8_is_replicated_and_its_aof_imported() {
+    replicate_and_import("redis-8", REDIS, tempfile::tempdir().unwrap().path());
+}
+
+#[test]
+fn valkey_9_is_replicated_and_its_aof_imported() {
+    replicate_and_import("valkey-9", VALKEY, tempfile::tempdir().unwrap().path());
+}
+
+/// Valkey refuses the full sync of such a hash to a replica that does not announce a version.
+#[test]
+fn field_ttls_replicate_from_redis_and_valkey_and_survive_a_cutover() {
+    for name in ["valkey-9", "redis-8"] {
+        let dir = tempfile::tempdir().unwrap();
+        let Some(redis) = Redis::start_pinned(name, dir.path(), &[]) else {
+            continue;
+        };
+        let mut theirs = TestClient::connect(redis.port());
+        theirs.expect(&[("HSETEX h EXAT 4102444800 FIELDS 3 synced 1 n 1 f 1.5", ":1")]);
+        let server = super::cutover::start_replica_of(redis.port(), 3, &[]);
+        for line in [
+            "HSET h a 1 b 2 c 3 d 4 e 5",
+            "HEXPIREAT h 4102444801 NX FIELDS 2 a b",
+            "HGETEX h PERSIST FIELDS 1 b",
+            "HGETEX h EXAT 4102444802 FIELDS 1 c",
+            "HEXPIRE h 0 FIELDS 1 d",
+            "HGETEX h PXAT 1 FIELDS 1 e",
+            "HINCRBY h n 1",
+            "HINCRBYFLOAT h f 1",
+            "HSETEX h FXX KEEPTTL FIELDS 1 a 6",
+        ] {
+            assert!(!theirs.run(line).is_error(""), "{line}");
+        }
+        let [source, target] =
+            [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
+        quorate(&["cutover", &source, &target]).expect_success();
+        for read in ["HMGET h", "HPEXPIRETIME h FIELDS 8"] {
+            let line = format!("{read} synced n f a b c d e");
+            assert_eq!(server.client().run(&line), theirs.run(&line), "{name}");
+        }
+    }
+}
+
+/// The same for fields in the RDB file at the start of an AOF, of a small and of a large hash.
+#[test]
+fn fields_in_an_aof_base_survive_if_their_ttl_is_later_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start_pinned("redis-8", dir.path(), &["--appendonly", "yes"]) else {
+        return;
+    };
+    let mut theirs = TestClient::connect(redis.port());
+    let filler: Vec<String> = (0..3000)
+        .map(|field| format!("{field} {field:0500}"))
+        .collect();
+    theirs.run(&format!(
+        "HSETEX large EXAT 4102444800 FIELDS 3000 {}",
+        filler.join(" ")
+    ));
+    // So that the AOF has no HDEL of what expires.
+    theirs.run("DEBUG SET-ACTIVE-EXPIRE 0");
+    for key in ["small", "large"] {
+        theirs.run(&format!("HSETEX {key} EX 5 FIELDS 2 kept 1 gone 2"));
+    }
+    theirs.run("BGREWRITEAOF");
+    for key in ["small", "large"] {
+        theirs.expect(&[(&format!("HPERSIST {key} FIELDS 1 kept"), "[:1]")]);
+    }
+    eventually("the AOF is rewritten and the fields are due", || {
+        theirs.info("aof_rewrite_in_progress") == "0"
+            && theirs.run("HTTL large FIELDS 1 gone").elements()[0].int() == -2
+    });
+    let (server, files) = (Server::start(5, &[]), dir.path().join("appendonlydir"));
+    let to = format!("127.0.0.1:{}", server.port());
+    quorate(&["import", path_str(&files), "--to", &to]).expect_success();
+    let mut ours = server.client();
+    ours.expect(&[
+        ("HGETALL small", "[kept 1]"),
+        ("HLEN large", ":3001"),
+        ("HEXPIRETIME large FIELDS 2 kept gone", "[:-1 :-2]"),
+    ]);
+    for field in 0..3000 {
+        ours.expect(&[(
+            &format!("HEXPIRETIME large FIELDS 1 {field}"),
+            "[:4102444800]",
+        )]);
+    }
+}

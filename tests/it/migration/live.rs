@@ -1,0 +1,281 @@
+//! A running Redis is followed, and clients move over without a write lost.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crate::kit::{
+    Certificates, Cluster, Connection, NodeEndpoint, Redis, SeededRng, Server, TEST_TIMEOUT, Value,
+    bulk, eventually, field, for_each_core_count, free_port, ok,
+};
+
+use super::data::fill;
+use super::{quorate, quorate_prepared};
+
+const WRITERS: usize = 4;
+
+/// Writes of each writer before it is cut off, and before clients move.
+const WRITES: u64 = 100;
+
+const KEYS: usize = 500;
+
+/// Between two writes of a writer: a debug build on a busy machine has to keep up.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// How long a reply takes that is not held back.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
+
+fn phase(ours: &mut Connection) -> String {
+    let info = ours.run("INFO replication").text();
+    field(&info, "quorate_source_phase").unwrap_or("").into()
+}
+
+pub(super) fn replicate_from(ours: &mut Connection, port: u16) {
+    let line = format!("REPLICAOF 127.0.0.1 {port}");
+    let reply = ours.run(&line);
+    // What is there goes away, so it is asked for twice.
+    if reply.is_error("") {
+        assert_eq!(ours.run(&line), ok(), "behind {reply:?}");
+    }
+}
+
+#[test]
+fn replicaof_syncs_from_redis_until_no_one() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(temp_dir.path(), &[]);
+    fill(&mut redis.connect(), &mut SeededRng::new(7), KEYS);
+    for_each_core_count(|server| {
+        let mut theirs = redis.connect();
+        let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+        ours.run("SET mine 1");
+        let first_reply = ours.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port()));
+        assert!(first_reply.is_error(""), "{first_reply:?}");
+        assert_eq!(ours.run("GET mine").text(), "1");
+        replicate_from(&mut ours, redis.port());
+        eventually("it follows", || phase(&mut ours) == "following");
+        assert_eq!(ours.run("GET mine"), Value::Nil);
+        let refused = ours.run("SET mine 1");
+        assert!(refused.is_error("READONLY"), "{refused:?}");
+
+        // The source knows how far its follower is.
+        theirs.run("SPOP key:1");
+        theirs.run("SETEX short 1 gone");
+        assert_eq!(theirs.run("WAIT 1 20000").int(), 1);
+        let (target, source) = (format!("127.0.0.1:{}", server.port()), redis.port());
+        let source = format!("127.0.0.1:{source}");
+        let compared = quorate(&["compare", &source, &target]).expect_success();
+        assert!(compared.contains("all the same"), "{compared}");
+
+        assert_eq!(ours.run("REPLICAOF NO ONE"), ok());
+        assert_eq!(ours.run("SET mine 1"), ok());
+        theirs.run(&format!("SET theirs {}", server.port()));
+        eventually("the source is left", || {
+            let info = theirs.run("INFO replication").text();
+            field(&info, "connected_slaves") == Some("0")
+        });
+        assert_ne!(ours.run("GET theirs"), bulk(server.port().to_string()));
+    });
+}
+
+#[test]
+fn replicaof_supports_tls_and_authentication() {
+    let (temp_dir, certificates) = (tempfile::tempdir().unwrap(), Certificates::new());
+    let port = free_port();
+    let args = certificates.arguments(port);
+    let redis = Redis::start_on(
+        temp_dir.path(),
+        &args.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    let mut theirs = redis.connect();
+    assert_eq!(theirs.run("SET theirs 1"), ok());
+    assert_eq!(
+        theirs.run("ACL SETUSER copier on >word +ping +replconf +psync"),
+        ok()
+    );
+    assert_eq!(theirs.run("ACL SETUSER default resetpass"), ok());
+
+    let [ca_file, certificate, key] =
+        ["ca.pem", "client.pem", "client.key"].map(|name| certificates.path(name));
+    let files = [
+        "--tls-ca-cert-file",
+        &ca_file,
+        "--tls-cert-file",
+        &certificate,
+        "--tls-key-file",
+        &key,
+    ];
+    let server = Server::start(1, &[&["--tls-replication", "yes"][..], &files].concat());
+    let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    replicate_from(&mut ours, port);
+    eventually("it says what is missing", || {
+        let info = ours.run("INFO replication").text();
+        field(&info, "quorate_source_trouble").is_some_and(|text| text.contains("masterauth"))
+    });
+    assert_eq!(
+        ours.run("CONFIG SET masteruser copier masterauth word"),
+        ok()
+    );
+    eventually("it follows", || phase(&mut ours) == "following");
+    assert_eq!(ours.run("GET theirs"), bulk("1"));
+}
+
+/// A client that writes numbers to a list, in order, until it is told to stop.
+struct Writer {
+    list: String,
+    stopped: Arc<AtomicBool>,
+    thread: JoinHandle<u64>,
+}
+
+impl Writer {
+    fn start(theirs: &NodeEndpoint, list: String) -> Writer {
+        let stopped = Arc::new(AtomicBool::new(false));
+        let mut redis = theirs.open(REPLY_TIMEOUT).expect("redis-server accepts");
+        let (name, is_stopped) = (list.clone(), Arc::clone(&stopped));
+        let thread = std::thread::spawn(move || {
+            let mut acknowledged = 0;
+            while !is_stopped.load(SeqCst)
+                && write(&mut redis, &name, acknowledged + 1, &is_stopped)
+            {
+                acknowledged += 1;
+                std::thread::sleep(PAUSE);
+            }
+            acknowledged
+        });
+        Writer {
+            list,
+            stopped,
+            thread,
+        }
+    }
+
+    /// How many of its numbers were acknowledged.
+    fn stop(self) -> (String, u64) {
+        self.stopped.store(true, SeqCst);
+        (self.list, self.thread.join().expect("a writer that ends"))
+    }
+}
+
+/// Writes a number in one of several ways, and says if that was acknowledged.
+fn write(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) -> bool {
+    let push = format!("RPUSH {list} {number}");
+    let script = format!("EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])) 1 {list} {number}");
+    let (sadd, spop) = (
+        format!("SADD {list}:set {number} x"),
+        format!("SPOP {list}:set"),
+    );
+    let lines: &[&str] = match number % 4 {
+        0 => &["MULTI", &push, &sadd, &spop, "INCR all", "EXEC"],
+        1 => &[&script],
+        _ => &[&push],
+    };
+    let mut bytes = Vec::new();
+    for line in lines {
+        let words: Vec<&str> = line.split(' ').collect();
+        crate::kit::encode(&words, &mut bytes);
+    }
+    redis.send(&bytes).expect("redis-server reads");
+    for _ in lines {
+        let reply = loop {
+            match redis.reply() {
+                Ok(reply) => break reply,
+                // Held back; whoever is told to move does not wait for it.
+                Err(_) if stopped.load(SeqCst) => return false,
+                Err(_) => {}
+            }
+        };
+        assert!(!reply.is_error(""), "{reply:?}");
+    }
+    true
+}
+
+/// Clients write to a Redis, are told to move, and find here all that was acknowledged.
+fn cut_over_under_load(rounds: usize) {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::of_three(&[]);
+    let (redis, theirs) =
+        Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
+            cluster.set_namespace(0, command);
+        });
+    let mut control = theirs.open(TEST_TIMEOUT).unwrap();
+    fill(&mut control, &mut SeededRng::new(8), KEYS);
+    let source = format!("127.0.0.1:{}", redis.port());
+    for round in 0..rounds {
+        let lists = (0..WRITERS).map(|writer| format!("list:{round}:{writer}"));
+        let writers: Vec<Writer> = lists.map(|list| Writer::start(&theirs, list)).collect();
+        let mut await_writes = |count: u64| {
+            let mut has_reached = |writer: &Writer| {
+                let length = control.run(&format!("LLEN {}", writer.list)).int();
+                length as u64 >= count
+            };
+            eventually("much is written", || writers.iter().all(&mut has_reached));
+        };
+        replicate_from(&mut cluster.connect(round % 3), redis.port());
+        await_writes(WRITES);
+        await_phase(&cluster, "following");
+        for node in 0..cluster.count() {
+            let refused = cluster.connect(node).run("SET mine 1");
+            assert!(refused.is_error("READONLY"), "node {node}: {refused:?}");
+        }
+        let full_syncs = full_sync_count(&theirs);
+        theirs
+            .open(TEST_TIMEOUT)
+            .unwrap()
+            .run("CLIENT KILL TYPE replica");
+        await_writes(2 * WRITES);
+        cluster.try_run(cluster.leader(), "RAFT TRANSFER");
+        await_writes(3 * WRITES);
+        await_phase(&cluster, "following");
+
+        eventually("the link is up", || {
+            cluster.info(cluster.leader(), "replication", "quorate_source_link") == "up"
+        });
+        let target = cluster.address((round + 1) % 3);
+        let cutover = ["cutover", &source, &target, "--hold", "60"];
+        let moved = quorate_prepared(&cutover, |command| cluster.set_namespace(0, command));
+        moved.expect_success();
+        assert_eq!(full_sync_count(&theirs), full_syncs, "all was sent again");
+        let ended = writers.into_iter().map(Writer::stop);
+        let mut ours = cluster.connect((round + 2) % 3);
+        assert_eq!(ours.run(&format!("SET moved {round}")), ok());
+        for (list, acknowledged) in ended {
+            let found = ours.run(&format!("LRANGE {list} 0 -1"));
+            let found: Vec<String> = found.elements().iter().map(Value::text).collect();
+            let all = (1..=found.len()).map(|number| number.to_string());
+            assert!(found.iter().cloned().eq(all), "{list}: {found:?}");
+            // The last one may have been carried out without its reply being seen.
+            let unacknowledged = (found.len() as u64).checked_sub(acknowledged);
+            assert!(
+                unacknowledged.is_some_and(|unacknowledged| unacknowledged < 2),
+                "{list}: {acknowledged} of {}",
+                found.len()
+            );
+        }
+        assert_eq!(control.run("CLIENT UNPAUSE"), ok());
+        cluster.expect_equal_digests();
+    }
+}
+
+/// How often a Redis has sent all of its data.
+fn full_sync_count(theirs: &NodeEndpoint) -> String {
+    let info = theirs.open(TEST_TIMEOUT).unwrap().run("INFO stats").text();
+    field(&info, "sync_full").expect("Redis counts them").into()
+}
+
+pub(super) fn await_phase(cluster: &Cluster, expected: &str) {
+    cluster.await_some(&format!("{expected} a source"), |cluster| {
+        let is = |node| cluster.info(node, "replication", "quorate_source_phase") == expected;
+        (0..cluster.count()).all(is).then_some(())
+    });
+}
+
+#[test]
+fn cutover_under_load_loses_no_write() {
+    cut_over_under_load(2);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn repeated_cutovers_under_load_lose_no_write() {
+    cut_over_under_load(20);
+}

@@ -1,0 +1,331 @@
+//! A Redis follows a node: all data, then every change, whatever is asked of the node.
+
+use std::time::Duration;
+
+use crate::kit::{
+    Cluster, Connection, Forwarder, Redis, SeededRng, Server, TEST_TIMEOUT, Value, bulk,
+    eventually, field, for_each_core_count, format_reply, ok,
+};
+
+use super::data::fill;
+use super::quorate;
+
+const CLIENTS: u64 = 3;
+
+/// Steps of each client, before the link is cut and behind that.
+const STEPS: usize = 300;
+
+const KEYS: usize = 200;
+
+/// Commands of all families. A letter in capitals stands for one of a few keys, `m` for a member, `[m` for a bound that is
+/// one, `n` for a small number; anything else for itself. Some are refused, as keys come to hold something else.
+const TEMPLATES: &[&str] = &[
+    "SET S m",
+    "SET S m EX 1000",
+    "SET S m PX 30",
+    "SETEX S 1 m",
+    "GETEX S PERSIST",
+    "GETDEL S",
+    "MSET S m S m",
+    "APPEND S m",
+    "SETRANGE S n m",
+    "INCR I",
+    "INCRBYFLOAT I 0.1",
+    "EXPIRE I 1000",
+    "PEXPIRE S 20",
+    "PERSIST I",
+    "SETBIT B n 1",
+    "BITFIELD B OVERFLOW SAT INCRBY u4 n 5",
+    "BITOP XOR B B S",
+    "PFADD P m m m",
+    "PFMERGE P P P",
+    "RPUSH L m m m",
+    "LPUSH L m",
+    "LPOP L n",
+    "LINSERT L BEFORE m m",
+    "LREM L 1 m",
+    "LTRIM L 0 n",
+    "LMOVE L L LEFT RIGHT",
+    "LMPOP 2 L L RIGHT COUNT n",
+    "BLPOP L L 0.01",
+    "SORT L ALPHA STORE L",
+    "PEXPIRE L 20",
+    "SADD E m m m",
+    "SREM E m",
+    "SPOP E",
+    "SPOP E n",
+    "SMOVE E E m",
+    "SUNIONSTORE E E E",
+    "HSET H m m m m",
+    "HINCRBY H count n",
+    "HINCRBYFLOAT H sum 0.3",
+    "HDEL H m m",
+    "ZADD Z n m n m",
+    "ZADD Z GT CH n m",
+    "ZINCRBY Z 0.1 m",
+    "ZPOPMIN Z",
+    "ZREMRANGEBYRANK Z 0 n",
+    "ZREMRANGEBYLEX Z [m [m",
+    "ZRANGESTORE Z Z 0 n",
+    "ZUNIONSTORE Z 2 Z Z",
+    "GEOADD G 13.361389 38.115556 m 15.087269 37.502669 m",
+    "GEOSEARCHSTORE G G FROMLONLAT 15 37 BYRADIUS 200 km",
+    "XADD X * m m",
+    "XADD X MAXLEN ~ 10 * m m",
+    "XTRIM X MAXLEN 5",
+    "XGROUP CREATE X group 0 MKSTREAM",
+    "XREADGROUP GROUP group one COUNT n STREAMS X >",
+    "XREADGROUP GROUP group one STREAMS X 0",
+    "XAUTOCLAIM X group two 0 0 COUNT n",
+    "RENAME L L",
+    "COPY Z Z REPLACE",
+    "MOVE S 1",
+    "SWAPDB 0 1",
+    "SELECT 1",
+    "SELECT 0",
+    "DEL S L",
+    "EVAL redis.call('incr',KEYS[1])redis.call('spop',KEYS[2])return(redis.call('time')) 2 I E",
+    "FCALL shuffle 2 L E m",
+];
+
+const LIBRARY: &str = "#!lua name=cards
+redis.register_function('shuffle', function(keys, args)
+    redis.call('RPUSH', keys[1], args[1])
+    return redis.call('SADD', keys[2], math.random(1000))
+end)";
+
+fn random_command(seed: &mut SeededRng) -> Vec<String> {
+    let line = match seed.below(200) {
+        0 => "FLUSHDB",
+        _ => seed.pick(TEMPLATES),
+    };
+    let words = line.split(' ').map(|word| match word {
+        "m" => format!("member {}", seed.below(20)),
+        "[m" => format!("[member {}", seed.below(20)),
+        "n" => seed.below(6).to_string(),
+        "B" | "E" | "G" | "H" | "I" | "L" | "P" | "S" | "X" | "Z" => {
+            format!("{word}:{}", seed.below(3))
+        }
+        word => word.into(),
+    });
+    words.collect()
+}
+
+/// Clients that ask for anything, each some transactions too.
+fn run_random_clients(port: u16, first_seed: u64) {
+    std::thread::scope(|scope| {
+        for client in 0..CLIENTS {
+            scope.spawn(move || {
+                let mut seed = SeededRng::new(first_seed + client);
+                let mut connection =
+                    Connection::open(port, TEST_TIMEOUT).expect("the server accepts");
+                for _ in 0..STEPS {
+                    let lines: Vec<Vec<String>> = match seed.one_in(10) {
+                        false => vec![random_command(&mut seed)],
+                        true => {
+                            let inner = (0..3).map(|_| random_command(&mut seed));
+                            let begin = [vec!["MULTI".to_string()]].into_iter();
+                            begin.chain(inner).chain([vec!["EXEC".into()]]).collect()
+                        }
+                    };
+                    for line in lines {
+                        connection.call(&line).expect("a reply");
+                    }
+                }
+            });
+        }
+    });
+}
+
+fn replicate_from(redis: &mut Connection, port: u16) {
+    assert_eq!(redis.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+}
+
+fn info(connection: &mut Connection, section: &str, name: &str) -> String {
+    let info = connection.run(&format!("INFO {section}")).text();
+    field(&info, name).unwrap_or_default().into()
+}
+
+/// Waits until the node says that its one replica has everything.
+fn await_equal_offsets(ours: &mut Connection) {
+    eventually("the replica has everything", || {
+        let info = ours.run("INFO replication").text();
+        let offset = field(&info, "master_repl_offset").expect("an offset");
+        let line = field(&info, "slave0").unwrap_or_default();
+        line.contains("state=online") && line.contains(&format!("offset={offset},"))
+    });
+}
+
+fn expect_equal(ours: u16, theirs: u16) {
+    for (one, other) in [(ours, theirs), (theirs, ours)] {
+        let addresses = [one, other].map(|port| format!("127.0.0.1:{port}"));
+        let compared = quorate(&["compare", &addresses[0], &addresses[1]]).expect_success();
+        assert!(compared.contains("all the same"), "{compared}");
+    }
+}
+
+/// Replaces all functions by themselves, as Redis 7.2 dumps them.
+fn restore_functions_of_a_later_redis(ours: &mut Connection) {
+    let dumped = ours.run("FUNCTION DUMP");
+    let (content, _) = dumped.bytes().split_last_chunk::<10>().expect("a payload");
+    // No checksum was taken.
+    let payload = [content, &[11, 0], &[0; 8]].concat();
+    let restore = [&b"FUNCTION"[..], b"RESTORE", &payload, b"FLUSH"];
+    assert_eq!(ours.call(&restore).unwrap(), ok());
+}
+
+#[test]
+fn a_redis_replica_stays_equal_under_random_commands() {
+    for_each_core_count(|server| {
+        let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+        fill(&mut ours, &mut SeededRng::new(9), KEYS);
+        let loaded = ours.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
+        assert_eq!(loaded, bulk("cards"));
+        let temp_dir = tempfile::tempdir().unwrap();
+        let redis = Redis::start_on(temp_dir.path(), &[]);
+        let mut theirs = redis.connect();
+        std::thread::scope(|scope| {
+            scope.spawn(|| run_random_clients(server.port(), 1));
+            replicate_from(&mut theirs, server.port());
+        });
+        await_equal_offsets(&mut ours);
+        expect_equal(server.port(), redis.port());
+        let functions = theirs.run("FUNCTION LIST");
+        assert!(
+            format_reply(&functions).contains("shuffle"),
+            "{functions:?}"
+        );
+        restore_functions_of_a_later_redis(&mut ours);
+        // Where scores differ, each server has its own notion of what lies between.
+        for (line, reply) in [
+            ("ZADD mixed 1 b 2 c 3 a", 3),
+            ("ZREMRANGEBYLEX mixed [b [c", 2),
+            ("ZADD alike 0 a 0 b 0 c", 3),
+            ("ZREMRANGEBYLEX alike [b [c", 2),
+        ] {
+            assert_eq!(ours.run(line), Value::Int(reply), "{line}");
+        }
+        await_equal_offsets(&mut ours);
+        expect_equal(server.port(), redis.port());
+        assert_eq!(theirs.run("FUNCTION LIST"), functions);
+
+        // It misses something, and is sent no more than that.
+        let saves = info(&mut ours, "persistence", "rdb_saves");
+        assert_eq!(ours.run("CLIENT KILL TYPE replica"), Value::Int(1));
+        run_random_clients(server.port(), 100);
+        assert_eq!(ours.run("FUNCTION DELETE cards"), ok());
+        await_equal_offsets(&mut ours);
+        expect_equal(server.port(), redis.port());
+        assert_eq!(info(&mut ours, "persistence", "rdb_saves"), saves);
+        assert_eq!(theirs.run("FUNCTION LIST"), Value::Array(Vec::new()));
+
+        let refused = info(&mut theirs, "stats", "unexpected_error_replies");
+        assert_eq!(refused, "0", "it was told what it does not know");
+        let expiring = "HPEXPIRE fields 1000000 FIELDS 1 a";
+        for line in ["MULTI", "HSET fields a 1", expiring, "SET beside 1", "EXEC"] {
+            assert!(!ours.run(line).is_error(""), "{line}");
+        }
+        // It may not know that fields expire, but has all else.
+        await_equal_offsets(&mut ours);
+        assert_eq!(theirs.run("HGET fields a"), bulk("1"));
+        assert_eq!(theirs.run("GET beside"), bulk("1"));
+
+        // It stands on its own.
+        assert_eq!(theirs.run("REPLICAOF NO ONE"), ok());
+        assert_eq!(theirs.run("SET own 1"), ok());
+        eventually("it has left", || {
+            info(&mut ours, "replication", "connected_slaves") == "0"
+        });
+    });
+}
+
+#[test]
+fn a_quorate_replica_stays_equal_under_random_commands() {
+    let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
+    let [mut theirs, mut ours] = [&source, &copy].map(|server| {
+        let connection = Connection::open(server.port(), TEST_TIMEOUT);
+        connection.expect("the server accepts")
+    });
+    fill(&mut theirs, &mut SeededRng::new(10), KEYS);
+    replicate_from(&mut ours, source.port());
+    run_random_clients(source.port(), 200);
+    await_equal_offsets(&mut theirs);
+    expect_equal(source.port(), copy.port());
+}
+
+/// A replica that reads nothing, once it was sent all data.
+fn stalled_replica(port: u16) -> Connection {
+    let mut replica = Connection::open(port, TEST_TIMEOUT).unwrap();
+    for line in ["REPLCONF listening-port 1", "REPLCONF capa eof capa psync2"] {
+        assert_eq!(replica.run(line), ok());
+    }
+    replica.send(b"PSYNC ? -1\r\n").unwrap();
+    let mut mark = None;
+    while mark.is_none() {
+        let line = replica.line().expect("a line");
+        mark = line.strip_prefix("$EOF:").map(String::from);
+    }
+    replica
+}
+
+#[test]
+fn a_slow_replica_is_disconnected() {
+    let limit = "replica 4mb 0 0";
+    let server = Server::start(2, &["--client-output-buffer-limit", limit]);
+    let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    let replicas = |ours: &mut Connection| info(ours, "replication", "connected_slaves");
+    let mut stalled = stalled_replica(server.port());
+    assert_eq!(replicas(&mut ours), "1");
+    // It is not too slow before it has been sent more than the limit.
+    let value = "x".repeat(100_000);
+    for _ in 0..60 {
+        assert_eq!(ours.call(&["SET", "key", &value]).unwrap(), ok());
+    }
+    eventually("it is cut off", || replicas(&mut ours) == "0");
+    eventually("its connection ends", || {
+        stalled
+            .stream()
+            .set_read_timeout(Some(Duration::from_millis(10)))
+            .unwrap();
+        stalled.read_to_end().is_ok() || stalled.send(b"\n").is_err()
+    });
+}
+
+#[test]
+fn a_redis_replicates_from_any_node_of_a_cluster() {
+    let mut cluster = Cluster::of_three(&[]);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let node = cluster.follower();
+    // It knows one address, behind which another node stands once this one is gone.
+    let forwarder = Forwarder::start(&cluster, node);
+    let (redis, theirs) =
+        Redis::start_in_namespace(&cluster.endpoint(node), temp_dir.path(), |command| {
+            cluster.set_namespace(node, command);
+        });
+    let mut theirs = theirs.open(TEST_TIMEOUT).unwrap();
+    let (host, port) = forwarder
+        .address()
+        .rsplit_once(':')
+        .map(|(host, port)| (host.to_string(), port.to_string()))
+        .unwrap();
+    assert_eq!(theirs.run(&format!("REPLICAOF {host} {port}")), ok());
+    let mut written = 0;
+    let mut write = |cluster: &Cluster, node: usize| {
+        for _ in 0..50 {
+            written += 1;
+            let reply = cluster.connect(node).run(&format!("RPUSH list {written}"));
+            assert_eq!(reply.int(), written);
+        }
+        written
+    };
+    let count = write(&cluster, cluster.leader());
+    eventually("it has everything", || {
+        theirs.run("LLEN list") == Value::Int(count)
+    });
+    cluster.kill(node);
+    let count = write(&cluster, cluster.leader());
+    eventually("it has everything again", || {
+        theirs.run("LLEN list") == Value::Int(count)
+    });
+    drop(redis);
+}

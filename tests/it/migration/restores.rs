@@ -1,0 +1,282 @@
+//! A backup carries users and cluster-wide settings; nothing else does.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::kit::{Connection, Node, Redis, Server, Value, bulk, eventually, field, ok, program};
+
+use super::targets::{connect, run_all};
+use super::{Outcome, path_str, quorate};
+
+const SETUP: &[&str] = &[
+    "SET key value",
+    "XADD stream 1-1 a 1",
+    "XDEL stream 1-1",
+    "CONFIG SET maxmemory-policy allkeys-lfu set-max-intset-entries 7",
+    "ACL SETUSER app on >apples ~app:* &news +get +set (%R~other:* +get)",
+    "ACL SETUSER copier on >copies +sync +replconf",
+    "CONFIG SET requirepass s3cret",
+];
+
+const QUERIES: &[&str] = &[
+    "ACL LIST",
+    "CONFIG GET maxmemory-policy",
+    "CONFIG GET set-max-intset-entries",
+    "CONFIG GET eventual-databases",
+    "GET key",
+    "XINFO STREAM stream",
+];
+
+fn query_replies(connection: &mut Connection) -> Vec<Value> {
+    QUERIES.iter().map(|line| connection.run(line)).collect()
+}
+
+fn backup(port: u16, folder: &Path, options: &[&str]) -> Outcome {
+    let from = format!("127.0.0.1:{port}");
+    quorate(&[&["backup", "--from", &from, path_str(folder)], options].concat())
+}
+
+fn newest(folder: &Path) -> Option<PathBuf> {
+    let files = std::fs::read_dir(folder).ok()?.flatten();
+    let files = files.map(|file| file.path());
+    files.filter(|path| path_str(path).ends_with(".rdb")).max()
+}
+
+fn has_users(file: &Path) -> bool {
+    let bytes = std::fs::read(file).unwrap();
+    bytes.windows(12).any(|window| window == b"quorate-user")
+}
+
+/// Connects to a node whose default user has the password of [`SETUP`].
+fn log_in(node: &Node) -> Connection {
+    let mut found = None;
+    eventually("the node serves", || {
+        found = Connection::open(node.port, crate::kit::TEST_TIMEOUT).ok();
+        found.as_mut().is_some_and(|connection| {
+            connection.run("GET key").is_error("NOAUTH")
+                && connection.run("AUTH s3cret") == ok()
+                && !connection.run("DBSIZE").is_error("")
+        })
+    });
+    found.unwrap()
+}
+
+/// Restores a backup, and expects the same answers at the first start and at the second.
+fn expect_restored(file: &Path, expected: &[Value]) {
+    let mode = file.metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o077, 0, "{mode:o}");
+    let temp_dir = tempfile::tempdir().unwrap();
+    quorate(&[
+        "restore",
+        path_str(file),
+        "--dir",
+        path_str(temp_dir.path()),
+    ])
+    .expect_success();
+    for _ in 0..2 {
+        let node = Node::start(temp_dir.path(), &[]);
+        let mut restored = log_in(&node);
+        assert_eq!(query_replies(&mut restored), expected);
+        assert_eq!(restored.run("AUTH app apples"), ok());
+        assert!(restored.run("GET key").is_error("NOPERM"));
+        node.kill();
+    }
+}
+
+#[test]
+fn a_backup_restores_users_and_settings() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| temp_dir.path().join(name);
+    let (scheduled, manual) = (path("scheduled"), path("manual"));
+    let schedule = ["--backup-dir", path_str(&scheduled), "--backup-every", "1"];
+    let server = Server::start(3, &[&schedule[..], &["--backup-keep", "0"]].concat());
+    let mut client = connect(server.port());
+    run_all(&mut client, &["CONFIG SET eventual-databases 3"]);
+    run_all(&mut client, SETUP);
+    let expected = query_replies(&mut client);
+
+    backup(server.port(), &manual, &["--pass", "s3cret"]).expect_success();
+    let file = newest(&manual).unwrap();
+    expect_restored(&file, &expected);
+    std::fs::rename(file, path("dump.rdb")).unwrap();
+    let redis = Redis::start_on(temp_dir.path(), &[]);
+    assert_eq!(redis.connect().run("GET key"), bulk("value"));
+
+    // The next backup may have begun before the setup; the one after it has not.
+    for _ in 0..2 {
+        let before = newest(&scheduled);
+        eventually("a backup is made", || newest(&scheduled) > before);
+    }
+    expect_restored(&newest(&scheduled).unwrap(), &expected);
+    assert!(server.output().contains("eventual databases [3]"));
+}
+
+#[test]
+fn password_hashes_need_the_permission_to_list_users() {
+    let server = Server::start(1, &[]);
+    run_all(&mut connect(server.port()), SETUP);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (folder, file) = (
+        temp_dir.path().join("backups"),
+        temp_dir.path().join("dump.rdb"),
+    );
+    let from = format!("127.0.0.1:{}", server.port());
+    quorate(&[
+        "export",
+        "--from",
+        &from,
+        path_str(&file),
+        "--pass",
+        "s3cret",
+    ])
+    .expect_success();
+    assert!(!has_users(&file));
+
+    let older = folder.join("quorate-20200101T000000Z.rdb");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(&older, "").unwrap();
+    let options = ["--user", "copier", "--pass", "copies", "--keep", "1"];
+    let output = backup(server.port(), &folder, &options).expect_incomplete();
+    assert!(output.contains("list of users") && output.contains("settings"));
+    assert!(older.exists() && !has_users(&newest(&folder).unwrap()));
+
+    // A backup without users, as earlier releases wrote them.
+    let directory = temp_dir.path().join("restored");
+    let output =
+        quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)]).expect_success();
+    assert!(output.contains("has no users"), "{output}");
+    let mut node = Node::start(&directory, &[]);
+    assert_eq!(node.connect().run("GET key"), bulk("value"));
+}
+
+#[test]
+fn invalid_settings_and_users_are_reported_and_grant_no_access() {
+    let mut bytes = b"REDIS0009".to_vec();
+    for (name, value) in [
+        ("quorate-setting", "dir /elsewhere"),
+        ("quorate-setting", "maxmemory-policy unheard-of"),
+        ("quorate-user", "default on nopass +@all -unheard-of"),
+    ] {
+        bytes.push(250);
+        for string in [name, value] {
+            bytes.push(string.len() as u8);
+            bytes.extend(string.as_bytes());
+        }
+    }
+    bytes.extend(b"\xFF\0\0\0\0\0\0\0\0");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (file, directory) = (temp_dir.path().join("a.rdb"), temp_dir.path().join("data"));
+    std::fs::write(&file, bytes).unwrap();
+    let output =
+        quorate(&["restore", path_str(&file), "--dir", path_str(&directory)]).expect_incomplete();
+    assert!(output.contains("2 x setting") && output.contains("default: "));
+    let node = Node::start(&directory, &[]);
+    eventually("the default user is disabled", || {
+        let connection = Connection::open(node.port, crate::kit::TEST_TIMEOUT);
+        connection.is_ok_and(|mut connection| connection.run("GET key").is_error("NOAUTH"))
+    });
+}
+
+/// The older release would report a setting that it lacks as left out.
+#[test]
+fn a_backup_has_the_settings_of_its_cluster_version_and_pins_no_script_limit() {
+    for (version, has_minimum) in [("2", false), ("3", true)] {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let [data, folder, restored] =
+            ["data", "backups", "restored"].map(|name| temp_dir.path().join(name));
+        let mut node = Node::start_prepared(program(), &data, &[], |command| {
+            command.env("QUORATE_SPEAKS", version);
+        });
+        assert_eq!(node.connect().run("SET key value"), ok());
+        let from = format!("127.0.0.1:{}", node.port);
+        quorate(&["backup", path_str(&folder), "--from", &from]).expect_success();
+        let mut files = std::fs::read_dir(&folder).unwrap();
+        let file = files.next().unwrap().unwrap().path();
+        let backup = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
+        assert_eq!(backup.contains("min-durability"), has_minimum);
+
+        quorate(&["restore", path_str(&file), "--dir", path_str(&restored)]).expect_success();
+        let mut node = Node::start(&restored, &["--maxmemory", "100mb"]);
+        let info = node.connect().run("INFO memory").text();
+        let limit: u64 = field(&info, "script_max_memory").unwrap().parse().unwrap();
+        assert!(limit <= 256 << 20, "{limit}");
+    }
+}
+
+#[test]
+fn backups_are_rejected_during_a_full_sync() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = Server::start(2, &[]);
+    let mut client = connect(server.port());
+    let port = listener.local_addr().unwrap().port();
+    assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    let (mut source, _) = listener.accept().unwrap();
+    let mut request = [0; 1024];
+    loop {
+        let count = source.read(&mut request).unwrap();
+        match String::from_utf8_lossy(&request[..count]) {
+            text if text.contains("PSYNC\r") => break,
+            text if text.contains("PING") => source.write_all(b"+PONG\r\n").unwrap(),
+            _ => source.write_all(b"+OK\r\n").unwrap(),
+        }
+    }
+    let (start, end) = (b"REDIS0009\0\x03key\x05value", b"\xFF\0\0\0\0\0\0\0\0");
+    let head = format!("+FULLRESYNC one 1\r\n${}\r\n", start.len() + end.len());
+    source
+        .write_all(&[head.as_bytes(), start].concat())
+        .unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let folder = temp_dir.path().join("backups");
+    eventually("a backup is refused", || {
+        let outcome = backup(server.port(), &folder, &[]);
+        outcome.status.code() == Some(1) && outcome.output.contains("full sync")
+    });
+    source.write_all(end).unwrap();
+    eventually("a backup is made", || {
+        backup(server.port(), &folder, &[]).status.success()
+    });
+
+    // The restored node stands on its own.
+    let directory = temp_dir.path().join("restored");
+    quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)]).expect_success();
+    let mut node = Node::start(&directory, &[]);
+    assert_eq!(node.connect().run("SET key other GET"), bulk("value"));
+}
+
+fn metric(connection: &mut Connection, name: &str) -> u64 {
+    let page = connection.run("INFO prometheus").text();
+    let prefix = format!("quorate_backup_{name} ");
+    let value = page.lines().find_map(|line| line.strip_prefix(&prefix));
+    value.expect("the metric").parse().unwrap()
+}
+
+#[test]
+fn metrics_show_a_backup_that_this_process_did_not_make() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    // One period lasts from 1970 to 2038, so none is due.
+    let schedule = [
+        "--backup-dir",
+        path_str(temp_dir.path()),
+        "--backup-every",
+        "2147483647",
+    ];
+    std::fs::write(
+        temp_dir.path().join("quorate-20200101T000000Z.rdb"),
+        "12345",
+    )
+    .unwrap();
+    let server = Server::start(1, &schedule);
+    let mut client = connect(server.port());
+    eventually("the backup is found", || {
+        metric(&mut client, "last_timestamp_seconds") == 1_577_836_800
+    });
+    let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let age_s = metric(&mut client, "last_age_seconds");
+    assert!(age_s.abs_diff(now_s - 1_577_836_800) < 3600, "{age_s}");
+    assert_eq!(metric(&mut client, "last_size_bytes"), 5);
+    assert_eq!(metric(&mut client, "last_status"), 1);
+    let info = client.run("INFO persistence").text();
+    assert_eq!(field(&info, "backup_last_time"), Some("1577836800"));
+}

@@ -1,0 +1,79 @@
+//! Random data goes in and out by every route, and code that shares nothing with the product
+//! compares it: `round_trip/main.py`. `ROUND_TRIP_SEED` chooses other data.
+
+use std::path::{Path, PathBuf};
+
+use crate::clients::run;
+use crate::kit::{program, seed_from_env, skip};
+
+use super::path_str;
+
+/// Ten times the default size, and a mutation for `compare` after every route.
+const LONG: &[&str] = &["--commands=10000", "--thorough"];
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// A server that `scripts/install` pins by this name. Skips the test where it is missing.
+fn pinned(name: &str) -> Option<PathBuf> {
+    let server = root().join(format!(".cache/servers/{name}/bin/redis-server"));
+    if !server.exists() {
+        skip(&format!(
+            "{name} is not installed; scripts/install needs micromamba for it"
+        ));
+        return None;
+    }
+    Some(server)
+}
+
+fn round_trip(server: &Path, seed: u64, options: &[&str]) {
+    let script = root().join("tests/it/migration/round_trip/main.py");
+    let mut args =
+        Vec::from([path_str(&script), path_str(program()), path_str(server)].map(String::from));
+    args.push(format!("--seed={seed}"));
+    args.extend(options.iter().map(ToString::to_string));
+    let output = run(Path::new("python3"), &args, None);
+    assert!(output.contains("routes passed"), "{output}");
+}
+
+fn short_round_trip(server: &Path, default_seed: u64) {
+    let seed = std::env::var("ROUND_TRIP_SEED")
+        .map_or(default_seed, |seed| seed.parse().expect("a number"));
+    round_trip(server, seed, &[]);
+}
+
+#[test]
+fn data_round_trips_with_redis_7_0() {
+    short_round_trip(Path::new("redis-server"), 1);
+}
+
+#[test]
+fn data_round_trips_with_redis_8() {
+    if let Some(server) = pinned("redis-8") {
+        short_round_trip(&server, 2);
+    }
+}
+
+#[test]
+fn data_round_trips_with_valkey_9() {
+    if let Some(server) = pinned("valkey-9") {
+        short_round_trip(&server, 3);
+    }
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn data_round_trips_with_new_seeds_and_more_data() {
+    let first = seed_from_env("ROUND_TRIP_SEED");
+    let servers = [
+        Some("redis-server".into()),
+        pinned("redis-8"),
+        pinned("valkey-9"),
+    ];
+    for server in servers.iter().flatten() {
+        for round in 0..3 {
+            round_trip(server, first.wrapping_add(round), LONG);
+        }
+    }
+}

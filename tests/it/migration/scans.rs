@@ -1,0 +1,172 @@
+//! `import redis://..`: sources that forbid `PSYNC`, demand a client certificate, or are a Redis Cluster.
+
+use crate::kit::{Certificates, Redis, SeededRng, Server, TestClient, eventually, free_port, ok};
+
+use super::data::fill;
+use super::{path_str, quorate};
+
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+
+#[test]
+fn a_server_without_psync_is_imported_over_tls() {
+    let (temp_dir, certificates, port) = (
+        tempfile::tempdir().unwrap(),
+        Certificates::new(),
+        free_port(),
+    );
+    let tls = certificates.arguments(port);
+    let redis = Redis::start_on(
+        temp_dir.path(),
+        &tls.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    fill(&mut redis.connect(), &mut SeededRng::new(11), 200);
+    let mut theirs = TestClient::connect(redis.port());
+    theirs.call(&["FUNCTION", "LOAD", LIBRARY]);
+    // More than one part of an RDB value.
+    theirs.run("CONFIG SET rdbcompression no");
+    let members: Vec<String> = (0..3000).map(|member| format!("{member:0500}")).collect();
+    theirs.run(&format!("SADD large {}", members.join(" ")));
+    theirs.run("EXPIRE large 100000");
+    assert_eq!(
+        theirs.run("ACL SETUSER app on >p@ss ~* +@all -@dangerous"),
+        ok()
+    );
+
+    let server = Server::start(3, &[]);
+    let (url, to) = (
+        format!("rediss://app:p%40ss@localhost:{port}"),
+        format!("127.0.0.1:{}", server.port()),
+    );
+    let [ca_file, certificate, key] =
+        ["ca.pem", "client.pem", "client.key"].map(|name| certificates.path(name));
+    let with_tls = |args: &[&str]| {
+        quorate(
+            &[
+                args,
+                &["--cacert", &ca_file, "--cert", &certificate, "--key", &key],
+            ]
+            .concat(),
+        )
+    };
+    quorate(&["import", &url, "--to", &to, "--cacert", &ca_file]).expect_failure();
+    with_tls(&[
+        "import",
+        &format!("{url}/5"),
+        "--match",
+        "key:1?",
+        "--to",
+        &to,
+    ])
+    .expect_success();
+    server
+        .client()
+        .expect(&[("DBSIZE", ":0"), ("SELECT 5", "OK"), ("DBSIZE", ":10")]);
+    let output = with_tls(&["import", &url, "--to", &to]).expect_success();
+    assert!(
+        output.contains("not a point-in-time copy") && !output.contains("p%40ss"),
+        "{output}"
+    );
+    with_tls(&["compare", &url, &to]).expect_success();
+    server
+        .client()
+        .expect(&[("SCARD large", ":3000"), ("FCALL f 0", ":1")]);
+
+    let (from, file) = (format!("localhost:{port}"), temp_dir.path().join("out.rdb"));
+    with_tls(&["export", "--from", &from, "--tls", path_str(&file)]).expect_success();
+    assert_eq!(theirs.run("ACL SETUSER app resetkeys ~key:*"), ok());
+    let output = with_tls(&["import", &url, "--to", &to]).expect_incomplete();
+    assert!(output.contains("'large'"), "{output}");
+}
+
+#[test]
+fn all_masters_of_a_cluster_are_copied_and_compared() {
+    let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let buses = [(); 2].map(|()| free_port().to_string());
+    let masters = [0, 1].map(|at| {
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[at]];
+        Redis::start_on(temp_dirs[at].path(), &options)
+    });
+    let mut wires = [0, 1].map(|at| TestClient::connect(masters[at].port()));
+    assert_eq!(wires[0].run("CLUSTER ADDSLOTSRANGE 0 8000"), ok());
+    assert_eq!(wires[1].run("CLUSTER ADDSLOTSRANGE 8001 16383"), ok());
+    assert_eq!(
+        wires[0].run(&format!(
+            "CLUSTER MEET 127.0.0.1 {} {}",
+            masters[1].port(),
+            buses[1]
+        )),
+        ok()
+    );
+    for wire in &mut wires {
+        eventually("the cluster is up", || {
+            wire.run("CLUSTER INFO").text().contains("cluster_state:ok")
+        });
+        wire.call(&["FUNCTION", "LOAD", LIBRARY]);
+        for key in 0..1000 {
+            let reply = wire.run(&format!("SET key:{key} {key}"));
+            assert!(reply == ok() || reply.is_error("MOVED"));
+        }
+    }
+    let server = Server::start(3, &[]);
+    let (url, to) = (
+        format!("redis://127.0.0.1:{}", masters[0].port()),
+        format!("127.0.0.1:{}", server.port()),
+    );
+    assert!(
+        quorate(&["import", &url, "--to", &to])
+            .expect_success()
+            .contains("2 masters")
+    );
+    server
+        .client()
+        .expect(&[("DBSIZE", ":1000"), ("FCALL f 0", ":1")]);
+    quorate(&["compare", &url, &to]).expect_success();
+    quorate(&["compare", &to, &url]).expect_success();
+
+    let other = wires[0].run("CLUSTER MYID").text();
+    assert_eq!(
+        wires[1].run(&format!("CLUSTER SETSLOT 16383 MIGRATING {other}")),
+        ok()
+    );
+    let output = quorate(&["import", &url, "--to", &to]).expect_incomplete();
+    assert!(output.contains("being migrated"), "{output}");
+    // Its slot is the second master's.
+    assert_eq!(wires[1].run("SET foo 1"), ok());
+    assert!(
+        quorate(&["compare", &url, &to])
+            .expect_failure()
+            .contains("'foo'")
+    );
+}
+
+#[test]
+fn data_hidden_by_acls_is_reported_as_omitted() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let redis = Redis::start_on(temp_dir.path(), &["--rename-command", "FUNCTION", ""]);
+    TestClient::connect(redis.port()).expect(&[
+        ("SET zero 1", "OK"),
+        ("SELECT 3", "OK"),
+        ("SET three 1", "OK"),
+        ("ACL SETUSER reader on >pw ~* +@read", "OK"),
+        ("ACL SETUSER some on >pw ~* +@read +select|3", "OK"),
+        ("ACL SETUSER blind on >pw ~* +@read -scan", "OK"),
+    ]);
+    let server = Server::start(1, &[]);
+    let to = format!("127.0.0.1:{}", server.port());
+    let url = |user: &str| format!("redis://{user}:pw@127.0.0.1:{}", redis.port());
+    let output = quorate(&["import", &url("reader"), "--to", &to]).expect_incomplete();
+    assert!(
+        output.contains("databases [1, 2, 3,") && output.contains("the functions of"),
+        "{output}"
+    );
+    let output = quorate(&["compare", &url("reader"), &to]).expect_incomplete();
+    assert!(output.contains("SELECT is refused"), "{output}");
+    server.client().run("FLUSHALL");
+    let output = quorate(&["import", &url("some"), "--to", &to]).expect_incomplete();
+    assert!(output.contains("2 keys imported"), "{output}");
+
+    let data = temp_dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    quorate(&["import", &url("blind"), "--dir", path_str(&data)]).expect_failure();
+    assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
+}

@@ -1,0 +1,154 @@
+//! Sources that a test plays itself: what a Redis does rarely, and what one that means harm might do.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, encode, eventually, field, ok};
+
+/// An RDB file without keys.
+const EMPTY: &[u8] = b"REDIS0009\xFF\0\0\0\0\0\0\0\0";
+
+/// A source that has accepted who follows it.
+pub(super) struct Source {
+    stream: TcpStream,
+    /// What was asked for last: `PSYNC` with what stands behind it.
+    psync_args: Vec<String>,
+}
+
+impl Source {
+    /// Answers the greeting of the next follower.
+    pub fn accept(listener: &TcpListener) -> Source {
+        let (stream, _) = listener.accept().unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        let mut reader = BufReader::new(stream.try_clone().unwrap());
+        let mut line = || {
+            let mut line = String::new();
+            assert!(reader.read_line(&mut line).unwrap() > 0, "it has hung up");
+            line.trim_end().to_string()
+        };
+        loop {
+            let count: usize = line()[1..].parse().unwrap();
+            let args: Vec<String> = (0..count).map(|_| (line(), line()).1).collect();
+            let reply = match &args[0][..] {
+                "PING" => "+PONG\r\n",
+                "PSYNC" => {
+                    return Source {
+                        stream,
+                        psync_args: args,
+                    };
+                }
+                _ => "+OK\r\n",
+            };
+            (&stream).write_all(reply.as_bytes()).unwrap();
+        }
+    }
+
+    /// Answers `PSYNC` with an RDB file that has these records.
+    pub fn full_sync(&mut self, id: &str, offset: usize, records: &[u8]) {
+        let (magic, end) = EMPTY.split_at(9);
+        let file = [magic, records, end].concat();
+        self.send(format!("+FULLRESYNC {id} {offset}\r\n${}\r\n", file.len()).as_bytes());
+        self.send(&file);
+    }
+
+    /// The highest offset in the unread acknowledgements, at least one of which was sent after this call began.
+    /// Asking for that one would change the offset, so it waits for the periodic one.
+    pub fn highest_acknowledged(&mut self) -> usize {
+        let mut bytes = Vec::new();
+        self.stream.set_nonblocking(true).unwrap();
+        self.stream
+            .read_to_end(&mut bytes)
+            .expect_err("the link stays up");
+        self.stream.set_nonblocking(false).unwrap();
+        let mut reader = BufReader::new(&self.stream);
+        // REPLCONF ACK <offset> has seven lines.
+        for _ in 0..7 {
+            assert!(
+                reader.read_until(b'\n', &mut bytes).unwrap() > 0,
+                "it has hung up"
+            );
+        }
+        let text = String::from_utf8(bytes).unwrap();
+        text.lines()
+            .filter_map(|line| line.parse().ok())
+            .max()
+            .unwrap()
+    }
+
+    pub fn send(&mut self, bytes: &[u8]) {
+        self.stream.write_all(bytes).unwrap();
+    }
+
+    /// Sends commands. Answers how many bytes they are.
+    pub fn write(&mut self, lines: &[&str]) -> usize {
+        let mut bytes = Vec::new();
+        for line in lines {
+            encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes);
+        }
+        self.send(&bytes);
+        bytes.len()
+    }
+}
+
+fn info(client: &mut Connection, name: &str) -> String {
+    let info = client.run("INFO replication").text();
+    field(&info, name).unwrap_or("").into()
+}
+
+#[test]
+fn replication_survives_unusual_and_forbidden_commands() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let server = Server::start(2, &[]);
+    let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    let mut source = Source::accept(&listener);
+    source.full_sync("one", 100, b"");
+    let sent = source.write(&[
+        "SELECT 0",
+        "XADD stream 1-1 a 1",
+        // It is past here, and the source has prolonged it in time.
+        "PEXPIREAT stream 1000",
+        "XADD stream 2-1 a 2",
+        "PEXPIREAT stream 4000000000000",
+        "PUBLISH channel text",
+        "EVAL return(redis.call('SET',KEYS[1],1)) 1 written",
+        // None of its business.
+        "ACL SETUSER intruder on nopass +@all ~*",
+        "REPLICAOF 127.0.0.1 1",
+        "__EXEC x",
+        "SELECT 200",
+        "SET elsewhere 1",
+        "SELECT 0",
+        "SET last 1",
+    ]);
+    eventually("all of it is here", || client.run("GET last") == bulk("1"));
+    assert_eq!(client.run("XLEN stream").int(), 2);
+    assert_eq!(client.run("GET written"), bulk("1"));
+    assert_eq!(client.run("DBSIZE").int(), 3);
+    assert_eq!(client.run("ACL USERS").elements().len(), 1);
+    // Refused were the three that are none of its business, and one of a database that is not here.
+    assert_eq!(info(&mut client, "quorate_source_left_out"), "4");
+
+    // Clients read, in transactions as well; a Sentinel that knows the source changes nothing.
+    for line in ["MULTI", "GET last", "GET written"] {
+        assert!(!client.run(line).is_error(""));
+    }
+    assert_eq!(client.run("EXEC").elements().len(), 2);
+    client.run("MULTI");
+    assert!(client.run("SLAVEOF 127.0.0.1 1").is_error("ERR"));
+    client.run("DISCARD");
+
+    // Another server has taken over its history.
+    drop(source);
+    let mut source = Source::accept(&listener);
+    assert_eq!(
+        source.psync_args,
+        ["PSYNC", "one", &(101 + sent).to_string()]
+    );
+    source.send(b"+CONTINUE two\r\n");
+    source.write(&["SET last 2"]);
+    eventually("the new history goes on", || {
+        client.run("GET last") == bulk("2")
+    });
+}

@@ -1,0 +1,91 @@
+//! Consumers of a group under many connections: what is acknowledged went to one of them, once and in its order,
+//! and what another took over went to nobody else.
+
+use std::collections::BTreeMap;
+use std::thread;
+
+use super::on_each_layout;
+use crate::kit::{SeededRng, Server, Value};
+
+const CONSUMERS: usize = 6;
+const PRODUCERS: usize = 3;
+const ENTRIES: usize = 400;
+
+/// An entry that a consumer was given: its id, and how often it had been delivered where it was taken over.
+type DeliveredEntry = (String, i64);
+
+/// What a reply of `XREADGROUP` on one stream gives.
+fn entries(reply: &Value) -> Vec<DeliveredEntry> {
+    let Value::Array(streams) = reply else {
+        return Vec::new();
+    };
+    let entries = streams[0].elements()[1].elements().iter();
+    entries
+        .map(|entry| {
+            let parts = entry.elements();
+            (parts[0].text(), parts.get(3).map_or(0, Value::int))
+        })
+        .collect()
+}
+
+fn produce(server: &Server) {
+    let mut wire = server.client();
+    for n in 0..ENTRIES {
+        wire.run(&format!("XADD jobs * n {n}"));
+    }
+}
+
+/// Works until nothing comes any more. Some entries it leaves to whoever takes them over.
+fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
+    let (mut wire, mut seed) = (server.client(), SeededRng::new(number as u64));
+    let read = format!("XREADGROUP GROUP g c{number} COUNT 7 BLOCK 900 CLAIM 300 STREAMS jobs >");
+    let mut acked = Vec::new();
+    loop {
+        let delivered = entries(&wire.run(&read));
+        if delivered.is_empty() {
+            return acked;
+        }
+        for (id, deliveries) in delivered {
+            if seed.below(10) == 0 {
+                continue;
+            }
+            // Too late where it was taken over meanwhile, and done by somebody else.
+            if wire.run(&format!("XACK jobs g {id}")).int() == 1 {
+                acked.push((id, deliveries));
+            }
+        }
+    }
+}
+
+#[test]
+fn each_entry_is_acknowledged_once() {
+    on_each_layout(&[], |server| {
+        let mut control = server.client();
+        control.run("XGROUP CREATE jobs g 0 MKSTREAM");
+        let acked: Vec<Vec<DeliveredEntry>> = thread::scope(|scope| {
+            let work = |number| scope.spawn(move || consume(server, number));
+            let working: Vec<_> = (0..CONSUMERS).map(work).collect();
+            (0..PRODUCERS).for_each(|_| drop(scope.spawn(|| produce(server))));
+            working.into_iter().map(|one| one.join().unwrap()).collect()
+        });
+        let mut times = BTreeMap::new();
+        for acked in &acked {
+            let new = acked.iter().filter(|(_, deliveries)| *deliveries == 0);
+            let order: Vec<(u64, u64)> = new.map(|(id, _)| id_of(id)).collect();
+            assert!(order.is_sorted(), "what is new comes in its order");
+            for (id, _) in acked {
+                *times.entry(id.clone()).or_insert(0) += 1;
+            }
+        }
+        assert_eq!(times.len(), PRODUCERS * ENTRIES);
+        assert!(times.values().all(|times| *times == 1));
+        let claimed = acked.iter().flatten().filter(|(_, times)| *times > 0);
+        assert!(claimed.count() > 20, "nobody took anything over");
+        assert_eq!(control.run("XPENDING jobs g").elements()[0].int(), 0);
+    });
+}
+
+fn id_of(text: &str) -> (u64, u64) {
+    let (ms, seq) = text.split_once('-').expect("an id");
+    (ms.parse().unwrap(), seq.parse().unwrap())
+}

@@ -1,0 +1,217 @@
+//! Connections that are encrypted: as good as others, and none of a core's time for their handshakes.
+
+use std::io::Read;
+use std::net::TcpStream;
+use std::process::Command;
+
+use crate::kit::{
+    CORES, Certificates, Server, TEST_TIMEOUT, TlsConnection, eventually, free_port, integer, ok,
+    run_to_exit, thread_times,
+};
+
+/// A server that listens without TLS as well, and its port with it.
+fn start(cores: usize, certificates: &Certificates, extra_args: &[&str]) -> (Server, u16) {
+    let port = free_port();
+    let mut args = certificates.arguments(port);
+    args.extend(extra_args.iter().map(ToString::to_string));
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    (Server::start(cores, &args), port)
+}
+
+#[test]
+fn commands_work_over_tls() {
+    let certificates = Certificates::new();
+    for cores in CORES {
+        let (server, port) = start(cores, &certificates, &[]);
+        let client = certificates.client();
+        let mut connections: Vec<TlsConnection> = (0..8)
+            .map(|_| TlsConnection::connect(&client, port))
+            .collect();
+        let long = "y".repeat(60_000);
+        for (number, connection) in connections.iter_mut().enumerate() {
+            assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
+            let set = format!("SET a:{number} {long}");
+            assert_eq!(connection.run(&set).as_deref(), Some("+OK"));
+            assert_eq!(
+                connection.run(&format!("GET a:{number}")).as_deref(),
+                Some("$60000")
+            );
+            assert_eq!(connection.line().as_deref(), Some(&long[..]));
+            // Many replies at once, more than what is sealed in one go.
+            let many = vec![format!("GET a:{number}"); 40].join("\r\n");
+            assert_eq!(connection.run(&many).as_deref(), Some("$60000"));
+            for _ in 1..80 {
+                connection.line().expect("a reply");
+            }
+        }
+        assert_eq!(connections[0].run("SUBSCRIBE news").as_deref(), Some("*3"));
+        (0..5).for_each(|_| drop(connections[0].line()));
+        // One connection for both: the server may not have seen a dropped one close yet.
+        let mut plain = server.client();
+        plain.run("PUBLISH news today");
+        assert_eq!(connections[0].line().as_deref(), Some("*3"));
+        assert_eq!(connections[1].run("QUIT").as_deref(), Some("+OK"));
+        assert!(connections[1].closes_cleanly());
+        assert_eq!(plain.run("CLIENT KILL TYPE normal SKIPME yes"), integer(6));
+        assert!(connections[2].closes_cleanly());
+    }
+}
+
+#[test]
+fn handshakes_run_off_the_core_threads() {
+    let certificates = Certificates::new();
+    let (certificate, key) = (certificates.path("slow.pem"), certificates.path("slow.key"));
+    // To sign with such a key takes a millisecond.
+    let extensions = [
+        "subjectAltName=IP:127.0.0.1",
+        "basicConstraints=critical,CA:FALSE",
+    ];
+    let extensions = extensions.map(|text| ["-addext", text]).concat();
+    let args = [
+        "req", "-x509", "-newkey", "rsa:3072", "-nodes", "-subj", "/CN=slow",
+    ];
+    let mut openssl = Command::new("openssl");
+    openssl
+        .args(args)
+        .args(extensions)
+        .args(["-out", &certificate, "-keyout", &key]);
+    let generated = openssl.output().expect("openssl runs");
+    assert!(generated.status.success(), "{generated:?}");
+    let extra_args = [
+        "--tls-cert-file",
+        &certificate,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let (server, port) = start(1, &certificates, &extra_args);
+    std::fs::copy(&certificate, certificates.path("ca.pem")).expect("a file");
+    let before = thread_times(server.pid());
+    let started = std::time::Instant::now();
+    for _ in 0..100 {
+        // One that knows nothing of the others: no ticket makes it short.
+        let mut connection = TlsConnection::connect(&certificates.client(), port);
+        assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
+    }
+    let after = thread_times(server.pid());
+    // Timers take CPU too, the more the longer it lasts: subtract an idle period of equal length.
+    std::thread::sleep(started.elapsed());
+    let idle = thread_times(server.pid());
+    let cpu_ns = |is_selected: &dyn Fn(&str) -> bool| -> u64 {
+        let sum = |times: &[(String, u64)]| {
+            let times = times.iter().filter(|(name, _)| is_selected(name));
+            times.map(|(_, cpu_ns)| cpu_ns).sum::<u64>()
+        };
+        (sum(&after) - sum(&before)).saturating_sub(sum(&idle).saturating_sub(sum(&after)))
+    };
+    let (handshakes, others) = (
+        cpu_ns(&|name| name == "handshakes"),
+        cpu_ns(&|name| name != "handshakes"),
+    );
+    assert!(handshakes > 50_000_000, "{after:?}");
+    assert!(others < handshakes / 2, "{others} {handshakes}");
+}
+
+#[test]
+fn certificates_reload_without_dropping_connections() {
+    let certificates = Certificates::new();
+    let (server, port) = start(CORES[1], &certificates, &[]);
+    let client = certificates.client();
+    let mut old = TlsConnection::connect(&client, port);
+    assert_eq!(old.run("PING").as_deref(), Some("+PONG"));
+    let first = old.certificate();
+    let served_certificate = || {
+        let mut connection = TlsConnection::connect(&client, port);
+        assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
+        connection.certificate()
+    };
+    certificates.write("server");
+    assert_eq!(served_certificate(), first);
+    let mut wire = server.client();
+    let path = certificates.path("server.pem");
+    assert_eq!(wire.run(&format!("CONFIG SET tls-cert-file {path}")), ok());
+    let second = served_certificate();
+    assert_ne!(second, first);
+    certificates.write("server");
+    // SAFETY: a plain call; the server is our own child.
+    unsafe { libc::kill(server.pid() as i32, libc::SIGHUP) };
+    eventually("the new certificate", || served_certificate() != second);
+    let refused = wire.run("CONFIG SET tls-cert-file /nowhere");
+    assert!(refused.is_error("ERR CONFIG SET failed"), "{refused:?}");
+    assert_eq!(
+        wire.run("CONFIG GET tls-cert-file").elements()[1].text(),
+        path
+    );
+    served_certificate();
+    assert_eq!(old.run("PING").as_deref(), Some("+PONG"));
+}
+
+#[test]
+fn plaintext_and_missing_client_certificates_are_rejected() {
+    let certificates = Certificates::new();
+    let (server, port) = start(1, &certificates, &[]);
+    // In the clear: an alert, and the end.
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("the server accepts");
+    socket
+        .set_read_timeout(Some(TEST_TIMEOUT))
+        .expect("a timeout");
+    std::io::Write::write_all(&mut socket, b"PING\r\nPING\r\n").expect("it reads");
+    let mut response = Vec::new();
+    socket.read_to_end(&mut response).expect("it closes");
+    assert_eq!(response.first(), Some(&21));
+    // Without a certificate.
+    let words = [
+        "--tls",
+        "--cacert",
+        &certificates.path("ca.pem"),
+        "-p",
+        &port.to_string(),
+        "PING",
+    ];
+    let output = Command::new("redis-cli")
+        .args(words)
+        .output()
+        .expect("redis-cli runs");
+    assert!(!String::from_utf8_lossy(&output.stdout).contains("PONG"));
+    assert!(
+        server.output().contains("TLS handshake"),
+        "{}",
+        server.output()
+    );
+    assert_eq!(server.client().run("CONFIG SET tls-auth-clients no"), ok());
+    let output = Command::new("redis-cli")
+        .args(words)
+        .output()
+        .expect("redis-cli runs");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "PONG\n");
+    assert!(output.stderr.is_empty(), "{output:?}");
+}
+
+#[test]
+fn tls_works_without_a_plain_port() {
+    let certificates = Certificates::new();
+    let port = free_port();
+    let data = tempfile::tempdir().expect("a folder");
+    let args = certificates.arguments(port);
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let mut node = crate::kit::Node::start_from(None, 0, data.path(), &args);
+    eventually("the server serves", || {
+        TcpStream::connect(("127.0.0.1", port)).is_ok()
+    });
+    let mut connection = TlsConnection::connect(&certificates.client(), port);
+    assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
+    node.signal(libc::SIGTERM);
+    node.expect_stop();
+    for (args, reason) in [
+        (&["--tls-port", "7"][..], "needs tls-cert-file"),
+        (&["--tls-port", "7", "--port", "7"], "both 7"),
+    ] {
+        let exit = run_to_exit(data.path(), free_port(), args);
+        assert!(
+            !exit.status.success() && exit.output.contains(reason),
+            "{}",
+            exit.output
+        );
+    }
+}

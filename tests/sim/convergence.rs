@@ -1,0 +1,219 @@
+//! The end of a run: all is healed, and the cluster has to come together and to serve.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use quorate::rt;
+use quorate::value::Digest;
+
+use crate::cluster::{Cluster, Machine, Session};
+use crate::history::Kind;
+use crate::nemesis;
+use crate::outages;
+use crate::pipelines;
+use crate::record::Generations;
+use crate::splitting;
+use crate::workload::{RequestError, Worker};
+
+/// How long everything may take to come together once all is healed, and then each node to answer
+/// all that it is asked, in virtual time.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Between two looks or two tries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Heals everything, starts everybody and waits until all clients have ended, all splits are complete, and the nodes
+/// of each group agree.
+///
+/// # Errors
+/// Nodes differ, do not come together, or have seen what may never be.
+pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String, String> {
+    nemesis::heal_all(cluster);
+    for machine in &cluster.machines {
+        machine.disk.sync_us_max.set(2000);
+        machine.disk.is_stalled.set(false);
+        outages::end(machine);
+    }
+    let (mut groups, mut complete) = (BTreeMap::new(), Ok(()));
+    let started = Instant::now();
+    while started.elapsed() < CONVERGE_TIMEOUT {
+        rt::sleep(RETRY_INTERVAL).await;
+        start_all(cluster)?;
+        let digest = |one: &Rc<Machine>| one.running()?.digest();
+        groups.clear();
+        for machine in cluster.with_data() {
+            let digests: &mut Vec<_> = groups.entry(machine.group.get()).or_default();
+            digests.push(digest(machine));
+        }
+        let witnesses = cluster.machines.iter().filter(|one| one.is_witness);
+        for witness in witnesses.filter_map(digest) {
+            if witness.1 != Digest::default() {
+                return Err(format!("a witness has keys: {witness:?}"));
+            }
+        }
+        if cluster.setup.is_partitioned() {
+            complete = splitting::check_complete(cluster);
+        }
+        let is_caught_up = |digests: &Vec<Option<(u64, Digest)>>| {
+            let index = |one: &Option<(u64, _)>| one.as_ref().map_or(0, |one| one.0);
+            let first = index(&digests[0]);
+            first > 0 && digests.iter().all(|one| index(one) == first)
+        };
+        if clients.get() > 0 || complete.is_err() || !groups.values().all(is_caught_up) {
+            continue;
+        }
+        let mut sum = Digest::default();
+        for (group, digests) in &groups {
+            if digests.iter().any(|one| *one != digests[0]) {
+                return Err(format!("the nodes of group {group} differ: {digests:?}"));
+            }
+            sum += digests[0].unwrap_or_default().1;
+        }
+        return Ok(sum.to_string());
+    }
+    Err(format!(
+        "no agreement {CONVERGE_TIMEOUT:?} after all was healed, {} clients wait: {complete:?} {groups:?}\n{}",
+        clients.get(),
+        states(cluster)
+    ))
+}
+
+fn start_all(cluster: &Rc<Cluster>) -> Result<(), String> {
+    for machine in &cluster.machines {
+        cluster.check_invariants(machine);
+        if machine.disk.is_broken.replace(false) {
+            cluster.kill(machine);
+        }
+        cluster.power_up(machine);
+        if !machine.is_up() {
+            cluster.start(machine);
+        }
+    }
+    cluster.alarm.take().map_or(Ok(()), Err)
+}
+
+/// How every node stands, a line each.
+fn states(cluster: &Cluster) -> String {
+    let state = |one: &Rc<Machine>| {
+        let state = one.running().map(|running| running.state());
+        format!("{}: {state:?}", one.number)
+    };
+    let states: Vec<String> = cluster.machines.iter().map(state).collect();
+    states.join("\n")
+}
+
+/// What every node is asked at the end.
+#[derive(Debug, Clone, Copy)]
+enum FinalRequest {
+    Write,
+    Register(u64),
+    List(u64),
+    Strings(u64),
+    Queue(u64),
+    Pipelined(u64),
+}
+
+impl FinalRequest {
+    /// One write, and every key that was ever in use.
+    fn all(generations: Generations, has_pipelines: bool) -> impl Iterator<Item = FinalRequest> {
+        let registers = (0..=generations.registers).flat_map(Generations::keys);
+        let lists = (0..=generations.lists).flat_map(Generations::keys);
+        let texts = 0..=generations.strings;
+        let queues = (0..=generations.queues).flat_map(Generations::keys);
+        let reads = registers
+            .map(FinalRequest::Register)
+            .chain(lists.map(FinalRequest::List));
+        let reads = reads.chain(texts.map(FinalRequest::Strings));
+        let reads = reads.chain(queues.map(FinalRequest::Queue));
+        let pipelined = (0..pipelines::KEYS).filter(move |_| has_pipelines);
+        let reads = pipelined.map(FinalRequest::Pipelined).chain(reads);
+        std::iter::once(FinalRequest::Write).chain(reads)
+    }
+
+    async fn send(self, worker: &Worker, session: &Session) -> Result<(), RequestError> {
+        match self {
+            FinalRequest::Write => worker.write_last(session).await,
+            FinalRequest::Register(key) => worker.read_register(session, key).await,
+            FinalRequest::List(key) => worker.read_list(session, key).await,
+            FinalRequest::Strings(generation) => worker.read_strings(session, generation).await,
+            FinalRequest::Queue(key) => worker.read_queue(session, key).await,
+            FinalRequest::Pipelined(key) => worker.read_pipelined(session, key).await,
+        }
+    }
+}
+
+impl fmt::Display for FinalRequest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FinalRequest::Write => write!(out, "a write"),
+            FinalRequest::Register(key) => write!(out, "a read of k{key}"),
+            FinalRequest::List(key) => write!(out, "a read of l{key}"),
+            FinalRequest::Strings(generation) => {
+                write!(out, "a read of texts, generation {generation}")
+            }
+            FinalRequest::Queue(key) => write!(out, "a read of q{key}"),
+            FinalRequest::Pipelined(key) => write!(out, "a read of p{key}"),
+        }
+    }
+}
+
+/// Has every node answer one write and a read of every key, asked by a worker of its own. Of nodes
+/// that did not settle, or behind the first that does not serve, takes what there is: what is
+/// missing is then said by the histories.
+///
+/// # Errors
+/// Why they did not settle, or what was not answered in time, and why.
+pub async fn check_service(
+    cluster: &Rc<Cluster>,
+    worker: impl Fn(u64) -> Worker,
+    generations: Generations,
+    converged: Result<(), String>,
+) -> Result<(), String> {
+    let mut served = converged;
+    for machine in cluster.with_data() {
+        let one =
+            check_service_on(machine, worker(machine.number), generations, served.is_ok()).await;
+        served = served.and(one);
+    }
+    served
+}
+
+/// Without `retries`, until the first that is not answered.
+async fn check_service_on(
+    machine: &Rc<Machine>,
+    mut worker: Worker,
+    generations: Generations,
+    retries: bool,
+) -> Result<(), String> {
+    let cluster = worker.cluster.clone();
+    let started = Instant::now();
+    let mut session = machine.connect();
+    for request in FinalRequest::all(generations, cluster.setup.is_partitioned()) {
+        let mut reason = "no node runs there".to_string();
+        loop {
+            if let Some(open) = &session {
+                let Err(refusal) = request.send(&worker, open).await else {
+                    break;
+                };
+                if refusal.kind == Kind::Info {
+                    worker.take_new_id();
+                }
+                reason = refusal.reason;
+            }
+            if !retries || started.elapsed() > CONVERGE_TIMEOUT {
+                let number = machine.number;
+                return Err(format!(
+                    "node {number} does not serve within {CONVERGE_TIMEOUT:?}: {request}: {reason}\n{}",
+                    states(&cluster)
+                ));
+            }
+            rt::sleep(RETRY_INTERVAL).await;
+            start_all(&cluster)?;
+            session = machine.connect();
+        }
+    }
+    Ok(())
+}

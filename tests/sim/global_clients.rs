@@ -1,0 +1,232 @@
+//! Clients of a partitioned cluster whose commands concern all groups: they change users, publish and `WAIT`.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures::future::{join, join_all, join3};
+
+use quorate::rt::{self, sim};
+
+use crate::cluster::{Machine, Session};
+use crate::nemesis::pause;
+use crate::record::History;
+use crate::reply::Reply;
+use crate::workload::Worker;
+
+/// How long the groups may take to agree once all is healed.
+const AGREE_WITHIN: Duration = Duration::from_secs(20);
+
+/// How often a subscriber looks whether the run has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct GlobalClients {
+    worker: Worker,
+    /// Whether each user exists, if the last change of it was acknowledged.
+    users: RefCell<BTreeMap<String, bool>>,
+    /// Acknowledged changes of users may be lost for now.
+    pub may_lose_users: Cell<bool>,
+}
+
+impl GlobalClients {
+    pub fn new(worker: Worker) -> Rc<GlobalClients> {
+        Rc::new(GlobalClients {
+            worker,
+            users: RefCell::default(),
+            may_lose_users: Cell::new(false),
+        })
+    }
+
+    /// Until the run stops.
+    pub async fn run(self: Rc<Self>) {
+        let subscribers = self
+            .worker
+            .cluster
+            .with_data()
+            .map(|one| self.subscribe(one));
+        let clients = join3(
+            self.repeat(Self::change_user),
+            self.repeat(Self::publish),
+            self.repeat(Self::wait),
+        );
+        join(clients, join_all(subscribers)).await;
+    }
+
+    async fn repeat(&self, once: impl AsyncFn(&Self, &Session) -> Option<()>) {
+        while !self.worker.stop.get() {
+            if let Some(session) = self.worker.cluster.any().connect() {
+                once(self, &session).await;
+            }
+            pause(20, 400).await;
+        }
+    }
+
+    async fn request(&self, session: &Session, request: String) -> Option<Reply> {
+        self.worker.request(session, &[request]).await.ok()
+    }
+
+    /// Creates a user or deletes one. A name is not used again, since a change with an unknown outcome may come late.
+    async fn change_user(&self, session: &Session) -> Option<()> {
+        let existing = self
+            .users
+            .borrow()
+            .iter()
+            .find(|(_, exists)| **exists)
+            .map(|(name, _)| name.clone());
+        let (name, exists) = match existing.filter(|_| sim::below(2) == 0) {
+            Some(name) => (name, false),
+            None => (format!("u{}", self.worker.history.unique()), true),
+        };
+        self.users.borrow_mut().remove(&name);
+        let verb = if exists { "SETUSER" } else { "DELUSER" };
+        self.request(session, format!("ACL {verb} {name}")).await?;
+        if !self.may_lose_users.get() {
+            self.users.borrow_mut().insert(name, exists);
+        }
+        Some(())
+    }
+
+    /// Excuses the changes of users so far, and those until `may_lose_users` is cleared.
+    pub fn allow_user_loss(&self) {
+        self.may_lose_users.set(true);
+        self.users.take();
+    }
+
+    async fn publish(&self, session: &Session) -> Option<()> {
+        let message = self.worker.history.unique();
+        self.request(session, format!("PUBLISH news {message}"))
+            .await
+            .map(drop)
+    }
+
+    /// No message arrives twice.
+    async fn subscribe(&self, machine: &Rc<Machine>) {
+        while !self.worker.stop.get() {
+            pause(50, 300).await;
+            let Some(session) = machine.connect() else {
+                continue;
+            };
+            let (mut seen, mut next) = (BTreeSet::new(), session.send(&["SUBSCRIBE news".into()]));
+            while session.is_alive() && !self.worker.stop.get() {
+                next.extend((next.len()..8).map(|_| session.listen()));
+                let Some(reply) = rt::net::with_timeout(POLL_INTERVAL, &mut next[0]).await else {
+                    continue;
+                };
+                drop(next.remove(0));
+                let Ok(Reply::Array(parts)) = reply else {
+                    break;
+                };
+                if parts[0] == Reply::Text("message".into())
+                    && !seen.insert(parts[2].text().to_string())
+                {
+                    let reason = format!("node {} delivered {:?} twice", machine.number, parts[2]);
+                    self.worker.cluster.alarm(reason);
+                }
+            }
+        }
+    }
+
+    /// `WAIT` counts no more replicas than have the write.
+    async fn wait(&self, session: &Session) -> Option<()> {
+        let (cluster, marker) = (
+            &self.worker.cluster,
+            format!("<waited:{}>", self.worker.history.unique()),
+        );
+        let sent = History::now();
+        self.request(session, format!("SET waited{} {marker}", sim::below(8)))
+            .await?;
+        let Reply::Int(replicas) = self.request(session, "WAIT 2 200".into()).await? else {
+            return None;
+        };
+        // Otherwise a replica may have lost it since.
+        let is_checkable = cluster.setup.is_durable()
+            && cluster.setup.checks_disks
+            && !cluster.has_changed_voters.get();
+        let at = is_checkable.then(|| cluster.entries.find(&marker, sent))??;
+        let holders = cluster
+            .machines
+            .iter()
+            .filter(|one| one.has(at, false))
+            .count();
+        // The leader's own append may still be under way.
+        if (holders as i64) < replicas {
+            cluster.alarm(format!(
+                "WAIT counted {replicas} replicas, but {holders} nodes have {at:?}"
+            ));
+        }
+        Some(())
+    }
+
+    /// Once all is healed: a last change of users and a last message reach every node, and no change is lost.
+    ///
+    /// # Errors
+    /// What does not hold within [`AGREE_WITHIN`].
+    pub async fn check(&self) -> Result<(), String> {
+        let (started, cluster) = (Instant::now(), &self.worker.cluster);
+        loop {
+            let sessions: Vec<Session> = cluster.with_data().filter_map(Machine::connect).collect();
+            let checked = match sessions.len() == cluster.with_data().count() {
+                true => self
+                    .check_users(&sessions)
+                    .await
+                    .and(self.check_messages(&sessions).await),
+                false => Err("a node is down".into()),
+            };
+            if checked.is_ok() || started.elapsed() > AGREE_WITHIN {
+                return checked;
+            }
+            pause(100, 300).await;
+        }
+    }
+
+    async fn check_users(&self, sessions: &[Session]) -> Result<(), String> {
+        let chosen = &sessions[sim::below(sessions.len() as u64) as usize];
+        self.change_user(chosen)
+            .await
+            .ok_or("users cannot be changed")?;
+        let mut lists = Vec::new();
+        for session in sessions {
+            // After a read, the node has applied all that its group has acknowledged.
+            self.request(session, "DBSIZE".into()).await;
+            lists.push(self.request(session, "ACL USERS".into()).await);
+        }
+        let Some(Reply::Array(names)) = &lists[0] else {
+            return Err("users cannot be listed".into());
+        };
+        let users = self.users.borrow();
+        let is_wrong = |(name, exists): &(&String, &bool)| {
+            names.contains(&Reply::Text((*name).clone())) != **exists
+        };
+        match users.iter().find(is_wrong) {
+            Some(change) => Err(format!("a change of users was lost: {change:?}")),
+            None if lists.iter().any(|list| *list != lists[0]) => {
+                Err(format!("users differ: {lists:?}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn check_messages(&self, sessions: &[Session]) -> Result<(), String> {
+        let mut messages = Vec::new();
+        for session in sessions {
+            self.request(session, "SUBSCRIBE last".into()).await;
+            messages.push((session.machine.number, session.listen()));
+        }
+        let publisher = sessions[sim::below(sessions.len() as u64) as usize]
+            .machine
+            .connect();
+        self.request(
+            &publisher.ok_or("a node is down")?,
+            "PUBLISH last word".into(),
+        )
+        .await;
+        for (number, message) in messages {
+            let received = rt::net::with_timeout(POLL_INTERVAL, message)
+                .await
+                .and_then(Result::ok);
+            received.ok_or(format!("a message does not reach node {number}"))?;
+        }
+        Ok(())
+    }
+}

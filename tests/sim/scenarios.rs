@@ -1,0 +1,204 @@
+//! Faults that follow each other as in a story, told of three nodes. Each answers `None` where the
+//! cluster was in no state for it.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use quorate::rt::{self, sim};
+
+use crate::cluster::{Cluster, Machine};
+use crate::nemesis::{
+    all_are_voters, cut, cut_between, heal, heal_between, heal_cuts, isolate, pause, restart_later,
+};
+use crate::workload::Worker;
+
+/// Lets one node vote for a second one, that then is alone; takes the voter's power at once; lets
+/// it vote for a third one, and brings the second one back.
+pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
+    let leader = leader(cluster)?;
+    let voter = cluster.machine(1 + leader.number % 3).clone();
+    let next = cluster.machine(1 + voter.number % 3).clone();
+    // The voter hears of the leader no more, and the other one of nobody but the voter.
+    cut_between(leader.number, voter.number);
+    cut_between(leader.number, next.number);
+    let mut completed = None;
+    for _ in 0..4000 {
+        pause(0, 2).await;
+        let elected = [&voter, &next]
+            .into_iter()
+            .find(|one| one.is_leader())
+            .cloned();
+        let Some(elected) = elected else { continue };
+        let granter = if elected.number == voter.number {
+            &next
+        } else {
+            &voter
+        };
+        isolate(cluster, elected.number);
+        cluster.crash(granter);
+        pause(50, 300).await;
+        cluster.power_up(granter);
+        if !granter.is_up() {
+            cluster.start(granter);
+        }
+        // The one that led before was not asked for its vote: its term is older.
+        heal_between(leader.number, granter.number);
+        pause(1500, 4000).await;
+        completed = Some(());
+        break;
+    }
+    heal_cuts(cluster);
+    pause(500, 2000).await;
+    completed
+}
+
+/// Lets the leader and one node acknowledge what a third one lacks, takes that node's power, and
+/// starts it three times, without the leader: it must not make the third one leader.
+pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
+    let leader = leader(cluster)?;
+    let holder = cluster.machine(1 + leader.number % 3).clone();
+    let third = cluster.machine(1 + holder.number % 3).clone();
+    if !all_are_voters(cluster) {
+        return None;
+    }
+    isolate(cluster, third.number);
+    pause(300, 900).await;
+    isolate(cluster, leader.number);
+    cluster.crash(&holder);
+    let completed = holder.disk.may_have_lost().then_some(());
+    heal_between(holder.number, third.number);
+    for _ in 0..3 {
+        // Some starts are cut short while they are about to say what they found.
+        match sim::below(2) {
+            0 => rt::sleep(Duration::from_micros(sim::below(3000))).await,
+            _ => pause(20, 100).await,
+        }
+        cluster.power_up(&holder);
+        if holder.is_up() {
+            cluster.kill(&holder);
+        }
+        cluster.start(&holder);
+    }
+    pause(2000, 4000).await;
+    heal_cuts(cluster);
+    pause(500, 1500).await;
+    completed
+}
+
+/// Takes the power from any subset while one node stays away: the other two have to elect a leader.
+pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
+    if !all_are_voters(cluster) {
+        return None;
+    }
+    let down = cluster.any().clone();
+    cluster.crash(&down);
+    let rest = || { cluster.machines.iter() }.filter(|one| one.number != down.number);
+    let rebooted = 1 + sim::below(3);
+    for (_, machine) in rest().enumerate().filter(|(at, _)| rebooted >> at & 1 == 1) {
+        cluster.crash(machine);
+        restart_later(cluster, machine, 500);
+    }
+    let has_quorum = |one: &Rc<Machine>| one.running().is_some_and(|it| it.state().has_quorum);
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !(rest().all(has_quorum) && rest().any(|one| one.is_leader())) {
+        if Instant::now() > deadline {
+            cluster.alarm("a majority with complete logs elects no leader".into());
+            break;
+        }
+        pause(20, 100).await;
+    }
+    restart_later(cluster, &down, 500);
+    Some(())
+}
+
+/// Holds back that an entry is on its leader's disk, and one node's answer to it, until the other
+/// one leads and is written to. Then the disk comes to an end, so that the old leader commits the
+/// entry and says so; then that answer comes. Who reads there must not get what was before.
+pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worker) -> Option<()> {
+    let leader = leader(cluster)?;
+    if !all_are_voters(cluster) {
+        return None;
+    }
+    let late = cluster
+        .machine(1 + (leader.number + sim::below(2)) % 3)
+        .clone();
+    let next = cluster.machine(6 - leader.number - late.number).clone();
+    cut(late.number, leader.number);
+    leader.disk.is_stalled.set(true);
+    pause(20, 150).await;
+    isolate(cluster, leader.number);
+    for _ in 0..200 {
+        if next.is_leader() || late.is_leader() {
+            break;
+        }
+        pause(5, 15).await;
+    }
+    let completed = (next.is_leader() || late.is_leader()).then_some(());
+    pause(100, 400).await;
+    read_at(&leader, reader);
+    pause(20, 60).await;
+    leader.disk.is_stalled.set(false);
+    pause(2, 10).await;
+    heal(late.number, leader.number);
+    pause(5, 30).await;
+    heal_cuts(cluster);
+    pause(300, 1000).await;
+    completed
+}
+
+/// Takes the disks of all nodes but two at once. The one that has most begins a new cluster, in which the other
+/// one has no say, though it comes back with all that it had.
+pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
+    if !all_are_voters(cluster) {
+        return None;
+    }
+    cluster.machines.iter().for_each(|one| cluster.kill(one));
+    let survivor = cluster.machines.iter().max_by_key(|one| one.end())?;
+    let others = cluster.machines.iter();
+    let mut others = others.filter(|one| one.number != survivor.number);
+    let old = others.next()?;
+    let lost: Vec<&Rc<Machine>> = others.collect();
+    lost.iter().for_each(|one| cluster.wipe(one));
+    let recovered = cluster.recover(survivor, Default::default()).await;
+    if !survivor.is_up() {
+        cluster.start(survivor);
+    }
+    if !old.is_up() {
+        cluster.start(old);
+    }
+    let restart = |one: &Rc<Machine>| restart_later(cluster, one, 1000);
+    lost.into_iter().for_each(restart);
+    // Where another one was back early, those two were a majority.
+    recovered.ok()?;
+    pause(1000, 4000).await;
+    if old.is_leader() {
+        let reason = format!("node {} leads, which is of the old cluster", old.number);
+        cluster.alarm(reason);
+    }
+    cluster.wipe(old);
+    restart_later(cluster, old, 1000);
+    pause(500, 2000).await;
+    Some(())
+}
+
+fn leader(cluster: &Cluster) -> Option<Rc<Machine>> {
+    cluster.machines.iter().find(|one| one.is_leader()).cloned()
+}
+
+/// Reads the keys that were asked for last, each over a connection of its own.
+fn read_at(machine: &Rc<Machine>, reader: &impl Fn(u64) -> Worker) {
+    let history = reader(machine.number).history;
+    let registers = history.registers.borrow();
+    let keys: BTreeSet<u64> = registers.iter().rev().map(|one| one.key).take(8).collect();
+    for key in keys {
+        let Some(session) = machine.connect() else {
+            return;
+        };
+        let reader = reader(machine.number);
+        rt::spawn(async move {
+            // A replaced leader may refuse; what it answers is in the history.
+            let _ = reader.read_register(&session, key).await;
+        });
+    }
+}

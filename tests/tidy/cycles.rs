@@ -1,0 +1,148 @@
+//! No circle of imports crosses a folder.
+//!
+//! Files of one folder may name each other as they like. A folder and its siblings, files and folders
+//! alike, stand in an order: whoever reads one can leave out those above it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::source::{Source, report, sources};
+
+/// Who names whom, among the entries of one folder.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// The module path of a file below `src/`; that of a folder for its own file.
+fn module_path(file: &Source) -> Vec<String> {
+    let path = file.path.trim_start_matches("src/").trim_end_matches(".rs");
+    let mut parts: Vec<String> = path.split('/').map(String::from).collect();
+    parts.pop_if(|last| last == "mod" || last == "lib");
+    parts
+}
+
+/// The paths that a file names, from the crate's root on; names behind `{` once for each.
+fn referenced_paths(file: &Source) -> Vec<Vec<String>> {
+    let module = module_path(file);
+    let text: Vec<&str> = file
+        .lines()
+        .map(|(_, line)| line.trim())
+        .filter(|line| !line.starts_with("//"))
+        .collect();
+    let text = text.join(" ");
+    let mut found = Vec::new();
+    for (root, up) in [
+        ("crate::", usize::MAX),
+        ("super::", 1),
+        ("super::super::", 2),
+    ] {
+        for (at, _) in text.match_indices(root) {
+            let before = text[..at].chars().next_back();
+            let is_path = before.is_none_or(|c| !c.is_alphanumeric() && !":_$".contains(c));
+            let rest = &text[at + root.len()..];
+            if !is_path || rest.starts_with("super::") {
+                continue;
+            }
+            let base = &module[..module.len().saturating_sub(up)];
+            let base = if up == usize::MAX { &[][..] } else { base };
+            found.extend(
+                expand_group(rest)
+                    .into_iter()
+                    .map(|end| [base, &end].concat()),
+            );
+        }
+    }
+    found
+}
+
+/// `a::b::{C, d::E}` as `a::b::C` and `a::b::d`.
+fn expand_group(rest: &str) -> Vec<Vec<String>> {
+    let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
+    let path = &rest[..end.unwrap_or(rest.len())];
+    let parts: Vec<String> = path
+        .split("::")
+        .filter(|part| !part.is_empty())
+        .map(String::from)
+        .collect();
+    let Some(group) = rest[path.len()..].strip_prefix('{') else {
+        return vec![parts];
+    };
+    let group = &group[..group.find('}').unwrap_or(group.len())];
+    let names = group.split(',').map(|name| {
+        let name = name.trim().split("::").next().unwrap_or_default();
+        [&parts[..], &[name.to_string()]].concat()
+    });
+    names.collect()
+}
+
+/// Where the names that a folder hands on come from: `pub use queue::Queue` makes `Queue` -> `queue`.
+fn reexports(folder: &Source) -> BTreeMap<String, String> {
+    let text: Vec<&str> = folder.lines().map(|(_, line)| line.trim()).collect();
+    let text = text.join(" ");
+    let mut from = BTreeMap::new();
+    for (at, uses) in text.match_indices("use ") {
+        let rest = &text[at + uses.len()..];
+        for end in expand_group(rest) {
+            if let [module, .., name] = &end[..] {
+                from.insert(name.clone(), module.clone());
+            }
+        }
+    }
+    from
+}
+
+/// Whether `from` leads back to itself by way of `to`.
+fn is_cycle(graph: &Graph, from: &str, to: &str) -> bool {
+    let (mut seen, mut open) = (BTreeSet::new(), vec![to]);
+    while let Some(at) = open.pop() {
+        if at == from {
+            return true;
+        }
+        if seen.insert(at) {
+            open.extend(graph.get(at).into_iter().flatten().map(String::as_str));
+        }
+    }
+    false
+}
+
+#[test]
+fn no_import_cycle_crosses_a_folder() {
+    let files = sources("src");
+    let folders: BTreeSet<Vec<String>> = files
+        .iter()
+        .filter(|file| file.path.ends_with("/mod.rs"))
+        .map(module_path)
+        .collect();
+    let mut violations = Vec::new();
+    for folder in &folders {
+        let inside = |file: &&Source| module_path(file).starts_with(folder);
+        let mod_file = files.iter().find(|file| module_path(file) == *folder);
+        let origins = mod_file.map(reexports).unwrap_or_default();
+        let mut graph = Graph::new();
+        for file in files.iter().filter(inside).filter(|file| !file.is_test()) {
+            let Some(from) = module_path(file).get(folder.len()).cloned() else {
+                continue;
+            };
+            for path in referenced_paths(file)
+                .iter()
+                .filter(|path| path.starts_with(folder))
+            {
+                let Some(name) = path.get(folder.len()) else {
+                    continue;
+                };
+                let to = origins.get(name).unwrap_or(name).clone();
+                if to != from {
+                    graph.entry(from.clone()).or_default().insert(to);
+                }
+            }
+        }
+        for (from, all) in &graph {
+            let is_folder = |name: &String| {
+                folders.contains(&[&folder[..], std::slice::from_ref(name)].concat())
+            };
+            for to in all.iter().filter(|to| is_folder(from) || is_folder(to)) {
+                if is_cycle(&graph, from, to) {
+                    violations.push(format!("{}: {from} names {to}", folder.join("/")));
+                }
+            }
+        }
+    }
+    report("imports that close a circle over a folder", violations);
+}

@@ -1,0 +1,211 @@
+//! The documents' links and paths resolve, the README lists every page, and word limits hold.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use crate::source::{report, sources};
+
+/// The documents outside `docs/`.
+const OTHER_DOCUMENTS: &[&str] = &["ARCHITECTURE.md", "README.md", "perf/README.md"];
+
+/// The most words that a document may have, as `wc -w` counts them.
+const WORDS_MAX: &[(&str, usize)] = &[("README.md", 1000), ("ARCHITECTURE.md", 1799)];
+
+/// Endings of files of this repository, of those that prose speaks of.
+const EXTENSIONS: &[&str] = &[".rs", ".md", ".toml", ".py"];
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    std::fs::read_to_string(root().join(path)).unwrap()
+}
+
+/// Every Markdown file below a folder, by its path from the root.
+fn pages(folder: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(root().join(folder)).unwrap() {
+        let path = format!("{folder}/{}", entry.unwrap().file_name().display());
+        if root().join(&path).is_dir() {
+            found.extend(pages(&path));
+        } else if path.ends_with(".md") {
+            found.push(path);
+        }
+    }
+    found
+}
+
+fn documents() -> impl Iterator<Item = String> {
+    let others = OTHER_DOCUMENTS.iter().map(|path| path.to_string());
+    others.chain(pages("docs"))
+}
+
+#[test]
+fn files_named_in_documents_exist() {
+    let mut violations = Vec::new();
+    for document in documents() {
+        let folder = root().join(&document).with_file_name("");
+        let bases = [root().to_path_buf(), folder];
+        for (at, line) in prose(&read(&document)) {
+            for path in quoted(line).filter(|word| is_path(word, &bases)) {
+                if !bases.iter().any(|base| base.join(path).exists()) {
+                    violations.push(format!("{document}:{at}: {path}"));
+                }
+            }
+        }
+    }
+    report("documents name what is not there", violations);
+}
+
+#[test]
+fn links_resolve() {
+    let mut violations = Vec::new();
+    for document in documents() {
+        for (at, line) in prose(&read(&document)) {
+            for link in linked(line).filter(|link| !resolves(&document, link)) {
+                violations.push(format!("{document}:{at}: {link}"));
+            }
+        }
+    }
+    report("broken links", violations);
+}
+
+#[test]
+fn the_readme_lists_every_page() {
+    let readme = read("README.md");
+    let rows = prose(&readme).filter(|(_, line)| line.starts_with('|'));
+    let listed: Vec<&str> = rows.flat_map(|(_, line)| linked(line)).collect();
+    let mut missing = pages("docs");
+    missing.retain(|page| !listed.contains(&page.as_str()));
+    report("pages that the README's table lacks", missing);
+}
+
+#[test]
+fn documents_keep_their_word_limits() {
+    let mut violations = Vec::new();
+    for (document, limit) in WORDS_MAX {
+        let words = read(document).split_whitespace().count();
+        if words > *limit {
+            violations.push(format!("{document}: {words} words, at most {limit}"));
+        }
+    }
+    report("too long; move details to docs/", violations);
+}
+
+#[test]
+fn anchors_are_those_of_github() {
+    let text = "# Pub/sub\n## Live, with `SCAN`\n```\n# code\n```\n#no\n### [Pub](a.md)/sub\n";
+    assert_eq!(anchors(text), ["pubsub", "live-with-scan", "pubsub-1"]);
+}
+
+#[test]
+fn a_link_is_relative_to_its_page_and_needs_its_heading() {
+    let line = "[a](a.md#b) `[c](d)` [`e`](#f) [g](https://example.com)";
+    assert_eq!(linked(line).collect::<Vec<_>>(), ["a.md#b", "#f"]);
+    assert!(resolves("docs/install.md", "../README.md#license"));
+    assert!(resolves("README.md", "#license"));
+    assert!(!resolves("docs/install.md", "README.md"));
+    assert!(!resolves("docs/install.md", "../README.md#nothing"));
+}
+
+#[test]
+fn files_named_in_comments_exist() {
+    let mut violations = Vec::new();
+    for folder in ["src", "tests", "perf"] {
+        for file in sources(folder) {
+            let file_path = root().join(&file.path);
+            let bases: Vec<PathBuf> = file_path
+                .ancestors()
+                .skip(1)
+                .map(Path::to_path_buf)
+                .collect();
+            let comments = file
+                .lines()
+                .filter(|(_, line)| line.trim_start().starts_with("//"));
+            for (at, line) in comments {
+                for path in quoted(line).filter(|word| word.ends_with(".rs")) {
+                    if !bases.iter().any(|base| base.join(path).exists()) {
+                        violations.push(format!("{}:{at}: {path}", file.path));
+                    }
+                }
+            }
+        }
+    }
+    report("comments name what is not there", violations);
+}
+
+/// What stands between backticks in a line.
+fn quoted(line: &str) -> impl Iterator<Item = &str> {
+    line.split('`').skip(1).step_by(2)
+}
+
+/// The lines outside fenced code, with their numbers from 1.
+fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut is_code = false;
+    (1..).zip(text.lines()).filter(move |(_, line)| {
+        let is_fence = line.trim_start().starts_with("```");
+        is_code ^= is_fence;
+        !is_code && !is_fence
+    })
+}
+
+/// The targets of a line's links within the repository, with their anchors.
+fn linked(line: &str) -> impl Iterator<Item = &str> {
+    let outside_code = line.split('`').step_by(2);
+    outside_code
+        .flat_map(|text| text.split("](").skip(1))
+        .filter_map(|rest| rest.split(')').next())
+        .filter(|target| !target.contains("://"))
+}
+
+/// Whether a link in `document` leads to a file, and to a heading of it if it has an anchor.
+fn resolves(document: &str, link: &str) -> bool {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = match path {
+        "" => root().join(document),
+        _ => root().join(document).with_file_name("").join(path),
+    };
+    let has_heading = || anchors(&read(&target)).iter().any(|one| one == anchor);
+    match anchor {
+        "" => target.exists(),
+        _ => target.is_file() && has_heading(),
+    }
+}
+
+/// The anchors of a document's headings, as GitHub derives them.
+fn anchors(text: &str) -> Vec<String> {
+    let mut seen = HashMap::new();
+    let mut found = Vec::new();
+    for (_, line) in prose(text).filter(|(_, line)| line.starts_with('#')) {
+        let Some(title) = line.trim_start_matches('#').strip_prefix(' ') else {
+            continue;
+        };
+        let without_target = |title: String, link| title.replace(&format!("]({link})"), "");
+        let title = linked(title).fold(title.trim().to_string(), without_target);
+        let mut anchor = title.to_lowercase().replace(' ', "-");
+        anchor.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+        let earlier = seen.entry(anchor.clone()).or_insert(0);
+        found.push(match *earlier {
+            0 => anchor,
+            count => format!("{anchor}-{count}"),
+        });
+        *earlier += 1;
+    }
+    found
+}
+
+/// Whether a word names a file or folder of the repository: by how it ends, or by the folder in
+/// which it begins.
+fn is_path(word: &str, bases: &[PathBuf]) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
+    let Some((folder, _)) = word.split_once('/') else {
+        return word.chars().all(is_plain)
+            && EXTENSIONS.iter().any(|extension| word.ends_with(extension));
+    };
+    let is_in_repository = !folder.is_empty()
+        && !folder.starts_with('.')
+        && bases.iter().any(|base| base.join(folder).is_dir());
+    word.chars().all(is_plain)
+        && (is_in_repository || EXTENSIONS.iter().any(|extension| word.ends_with(extension)))
+}

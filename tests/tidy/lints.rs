@@ -1,0 +1,180 @@
+//! What must not be there, and what must stand beside what is.
+
+use crate::source::{Source, report, sources};
+
+/// Words that say nothing about the domain.
+const BANNED_NAMES: &[&str] = &[
+    "utils", "util", "common", "helpers", "helper", "manager", "misc",
+];
+
+/// Words that end the process.
+const PANICS: &[&str] = &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "dbg!("];
+
+/// Places where a panic was looked at and is right: the file, a part of the line, and why.
+const PANICS_REVIEWED: &[(&str, &str, &str)] = &[(
+    "src/log/segment/state.rs",
+    "a record was written where index {expected} should be",
+    "the order was checked when the record came: going on would leave a hole in the log",
+)];
+
+#[test]
+fn no_file_has_a_generic_name() {
+    let mut violations = Vec::new();
+    for folder in ["src", "tests", "perf"] {
+        for file in sources(folder) {
+            for part in file.path.split('/') {
+                let name = part.strip_suffix(".rs").unwrap_or(part);
+                if name.split('_').any(|word| BANNED_NAMES.contains(&word)) {
+                    violations.push(file.path.clone());
+                }
+            }
+        }
+    }
+    report("names that say nothing", violations);
+}
+
+#[test]
+fn product_code_has_no_unreviewed_panics() {
+    let mut violations = Vec::new();
+    for file in sources("src") {
+        for (at, line) in file.product_lines() {
+            let reviewed =
+                |(path, part, _): &(&str, &str, &str)| file.path == *path && line.contains(part);
+            if PANICS.iter().any(|word| line.contains(word))
+                && !PANICS_REVIEWED.iter().any(reviewed)
+            {
+                violations.push(format!("{}:{at}: {}", file.path, line.trim()));
+            }
+        }
+    }
+    report("panics in the product", violations);
+}
+
+/// The only file that may call a command's handler.
+const RUNNER: &str = "src/command/runner.rs";
+
+#[test]
+fn only_the_runner_calls_handlers() {
+    let (mut calls, mut violations) = (0, Vec::new());
+    // Below `command` there are handlers of other things.
+    let checked_modules = [
+        "command",
+        "shard",
+        "node",
+        "inprocess",
+        "assembly",
+        "embed",
+        "server",
+        "http",
+    ];
+    for file in sources("src") {
+        if !checked_modules.contains(&file.module()) {
+            continue;
+        }
+        let uses = file
+            .product_lines()
+            .filter(|(_, line)| line.contains(".handler"));
+        for (at, line) in uses {
+            match file.path == RUNNER {
+                true => calls += 1,
+                false => violations.push(format!("{}:{at}: {}", file.path, line.trim())),
+            }
+        }
+    }
+    report("handlers called past the runner", violations);
+    assert_eq!(calls, 1, "{RUNNER} calls it in one place");
+}
+
+#[test]
+fn reviewed_panics_are_still_there() {
+    let files = sources("src");
+    let stale = PANICS_REVIEWED.iter().filter(|(path, part, _)| {
+        !files
+            .iter()
+            .any(|file| file.path == *path && file.text.contains(part))
+    });
+    report(
+        "no longer there",
+        stale
+            .map(|(path, part, _)| format!("{path}: {part}"))
+            .collect(),
+    );
+}
+
+#[test]
+fn unsafe_code_has_a_safety_comment() {
+    let mut violations = Vec::new();
+    for file in sources("src") {
+        let lines: Vec<&str> = file.text.lines().collect();
+        for (at, line) in file.product_lines() {
+            if needs_reason(line) && !has_reason(&lines[..at - 1]) {
+                violations.push(format!("{}:{at}: {}", file.path, line.trim()));
+            }
+        }
+    }
+    report("unsafe without // SAFETY:", violations);
+}
+
+fn needs_reason(line: &str) -> bool {
+    let code = line.split("//").next().unwrap_or_default();
+    code.contains("unsafe {") || code.contains("unsafe impl") || code.trim_end().ends_with("unsafe")
+}
+
+/// Whether the comment right above the statement (its first lines may lie in between) says it.
+fn has_reason(above: &[&str]) -> bool {
+    let mut between = 0;
+    for line in above.iter().rev() {
+        let line = line.trim();
+        if line.starts_with("//") {
+            if line.contains("SAFETY:") {
+                return true;
+            }
+        } else if line.is_empty() || between == 4 {
+            return false;
+        } else {
+            between += 1;
+        }
+    }
+    false
+}
+
+#[test]
+fn every_mod_rs_has_a_header_comment() {
+    let mut violations = Vec::new();
+    for file in sources("src") {
+        if !file.path.ends_with("/mod.rs") || file.is_test() {
+            continue;
+        }
+        let prose = file
+            .text
+            .lines()
+            .take_while(|line| line.starts_with("//!"))
+            .count();
+        // Folders of `src/` itself have invariants to tell; deeper ones at least a purpose.
+        let enough = if depth(&file) == 2 { 5 } else { 1 };
+        if prose < enough {
+            violations.push(format!("{}: {prose} lines of prose", file.path));
+        }
+    }
+    report("mod.rs without its purpose", violations);
+}
+
+fn depth(file: &Source) -> usize {
+    file.path.matches('/').count()
+}
+
+#[test]
+fn source_has_no_todo_markers() {
+    let mut violations = Vec::new();
+    for file in sources("src") {
+        for (at, line) in file.lines() {
+            if ["TODO", "FIXME", "XXX:", "HACK"]
+                .iter()
+                .any(|word| line.contains(word))
+            {
+                violations.push(format!("{}:{at}: {}", file.path, line.trim()));
+            }
+        }
+    }
+    report("notes to oneself", violations);
+}
